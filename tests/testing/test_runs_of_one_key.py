@@ -66,6 +66,17 @@ async def saga(ctx, charge=None) -> None:
         raise
 
 
+@bank.handler()
+async def buy(ctx: sdk.Context) -> None:
+    await saga(ctx, ctx.service_call(do, "charge", idempotency_key="cart"))
+
+
+@bank.handler()
+async def buy_and_ship(ctx: sdk.Context) -> None:
+    for what in ("charge", "ship"):
+        await ctx.service_call(do, what, idempotency_key=what)
+
+
 async def plain(ctx: sdk.Context) -> None:
     await step(ctx, "charge")
     await step(ctx, "ship")
@@ -198,6 +209,15 @@ async def sends_its_refund(ctx) -> None:
         raise
 
 
+@bank.handler()
+async def send_refund(ctx: sdk.Context) -> None:
+    await sends_its_refund(ctx)
+
+
+async def calls_send_refund(ctx) -> None:
+    await ctx.service_call(send_refund, None)
+
+
 async def wires(ctx) -> None:
     for who in ("ship", "b", "ship"):
         try:
@@ -263,29 +283,6 @@ async def test_a_refunded_order_pays_again(restate: Cluster, shape) -> None:
     await answer(restate, RETRY, sent.id, OVER)
     await sent.attach()
     assert (done["charge"], done["refund"], done["ship"]) == (2, 1, 1) and done["prepare"] <= 1
-
-
-async def test_a_restart_first_purges_calls_with_keys(restate: Cluster) -> None:
-    """Goal: also if the operator has not tried a retry."""
-    sent = await failed(restate, keyed_charge)
-    await answer(restate, RESTART, sent.id, "Yes, purge them first")
-    await sent.attach()
-    assert done["charge"] == 2
-
-
-async def test_a_restart_waits_for_the_calls_of_its_run(restate: Cluster) -> None:
-    """Goal: no call runs beside its repetition."""
-    sent = await failed(restate, leaves_a_call)
-    [refusal] = (await run_batch(restate, BatchRequest(RESTART, Selection((sent.id,))))).refusals
-    assert "wait for its call" in refusal.error
-
-
-async def test_a_succeeded_workflow_keeps_its_key(restate: Cluster) -> None:
-    """Goal: its result stays, and the answer gives the new run another key."""
-    await (sent := await restate.send("Order/a/run", "calls")).attach()
-    await answer(restate, RESTART, sent.id, "Yes, append -2")
-    await restate.time.advance(HOUR)
-    assert {"Order/a/run", "Order/a-2/run"} < {one.target for one in await restate.invocations()}
 
 
 async def test_a_second_restart_repeats_nothing(restate: Cluster) -> None:
@@ -483,18 +480,6 @@ async def test_a_cancelled_send_may_be_a_compensation(restate: Cluster) -> None:
     [question] = await answer(restate, RETRY, sent.id, OVER)
     await restate.time.advance(2 * DAY)
     assert "'(cancel)'" in question and done == {"charge": 1, "ship": 1}
-
-
-async def test_a_restart_waits_for_the_sends_of_its_run(restate: Cluster) -> None:
-    """Goal: a late compensation does not undo the work of the new run."""
-    sent = await failed(restate, sends_its_refund)
-    await restate.time.advance(HOUR / 2)
-    [refusal] = (await run_batch(restate, BatchRequest(RESTART, Selection((sent.id,))))).refusals
-    assert "wait for its call" in refusal.error
-    await restate.time.advance(HOUR)
-    await answer(restate, RESTART, sent.id)
-    await sent.attach()
-    assert done == {"charge": 2, "refund": 1, "ship": 1}
 
 
 async def test_a_failure_with_a_fallback_stays_caught(restate: Cluster) -> None:

@@ -1,0 +1,106 @@
+"""What a restart asks about the key, the calls and the promises of a former run."""
+
+from __future__ import annotations
+
+import pytest
+
+from restate_node.testing import Cluster
+from restate_node.types.execution.batches import BatchRequest
+from restate_node.types.execution.invocation_filters import Selection
+from tests.testing.careful_operator import RESTART, RETRY, answer, run_batch
+from tests.testing.test_runs_of_one_key import (
+    APP,
+    HOUR,
+    OVER,
+    calls_send_refund,
+    done,
+    failed,
+    keyed_charge,
+    leaves_a_call,
+    promise,
+    sends_its_refund,
+)
+from tests.testing.test_runs_of_one_key import nothing_done as nothing_done
+
+pytestmark = [pytest.mark.medium, pytest.mark.restate(app=APP, partitions=2)]
+
+
+@pytest.mark.parametrize("shape", [keyed_charge, "Bank/buy"])
+async def test_a_restart_first_purges_calls_with_keys(restate: Cluster, shape) -> None:
+    """Goal: also if the operator has not tried a retry."""
+    sent = await failed(restate, shape)
+    await answer(restate, RESTART, sent.id, "Yes, purge them first")
+    await restate.time.advance(HOUR)
+    assert done == {"charge": 2, "refund": 1, "ship": 1}
+
+
+async def test_a_restart_keeps_the_results_of_calls_with_keys(restate: Cluster) -> None:
+    """Goal: a charge that was not undone is not paid again, and the failed call runs again."""
+    sent = await failed(restate, "Bank/buy_and_ship")
+    await answer(restate, RESTART, sent.id, "No, keep the results of 'Bank/do'")
+    await restate.time.advance(HOUR)
+    assert done == {"charge": 1, "ship": 1}
+
+
+async def test_a_printed_purge_spares_the_next_run(restate: Cluster) -> None:
+    """Goal: the commands of an answer may run twice, although the new callee has the same id."""
+    sent = await failed(restate, keyed_charge)
+    await restate.time.advance(HOUR)
+    [question] = (await run_batch(restate, BatchRequest(RETRY, Selection((sent.id,))))).questions
+    purge, restart = question.choices[0].requests
+    for request in (purge, restart):
+        assert (await run_batch(restate, request)).subjects
+    await sent.attach()
+    assert not (await run_batch(restate, purge)).subjects
+
+
+@pytest.mark.parametrize(("given", "expected"), [("No", "no answer"), ("Yes", "receipt")])
+@pytest.mark.parametrize("when", ["before the run", "after the failure", "after its timeout"])
+async def test_a_restart_asks_about_an_unread_promise(restate, when, given, expected) -> None:
+    """Goal: it may be an approval that still holds, or the receipt of a refunded charge."""
+    if when == "before the run":
+        await restate.call("Order/a/paid", "receipt")
+    sent = await failed(restate, promise, "book" if when == "after its timeout" else "check")
+    if when != "before the run":
+        await restate.call("Order/a/paid", "receipt")
+    [question] = await answer(restate, RESTART, sent.id, given)
+    assert "'paid'" in question and await sent.attach() == expected
+
+
+async def test_a_restart_waits_for_the_calls_of_its_run(restate: Cluster) -> None:
+    """Goal: no call runs beside its repetition."""
+    sent = await failed(restate, leaves_a_call)
+    [refusal] = (await run_batch(restate, BatchRequest(RESTART, Selection((sent.id,))))).refusals
+    assert "wait for its call" in refusal.error
+
+
+async def test_a_succeeded_workflow_keeps_its_key(restate: Cluster) -> None:
+    """Goal: its result stays, and the answer gives the new run another key."""
+    await (sent := await restate.send("Order/a/run", "calls")).attach()
+    await answer(restate, RESTART, sent.id, "Yes, append -2")
+    await restate.time.advance(HOUR)
+    assert {"Order/a/run", "Order/a-2/run"} < {one.target for one in await restate.invocations()}
+
+
+@pytest.mark.parametrize("shape", [sends_its_refund, "Bank/send_refund", calls_send_refund])
+async def test_a_new_run_waits_for_the_sends_of_the_former(restate: Cluster, shape) -> None:
+    """Goal: a late compensation undoes no new work, of a workflow, a service or a callee."""
+    action, *answers = (RETRY, OVER) if shape is calls_send_refund else (RESTART,)
+    sent = await failed(restate, shape)
+    await restate.time.advance(HOUR / 2)
+    [refusal] = (await run_batch(restate, BatchRequest(action, Selection((sent.id,))))).refusals
+    assert "wait for its call" in refusal.error
+    await restate.time.advance(HOUR)
+    await answer(restate, action, sent.id, *answers)
+    await restate.time.advance(HOUR)
+    assert done == {"charge": 2, "refund": 1, "ship": 1}
+
+
+@pytest.mark.parametrize("shape", [sends_its_refund, "Bank/send_refund", calls_send_refund])
+async def test_a_new_run_may_begin_beside_a_harmless_send(restate: Cluster, shape) -> None:
+    """Goal: a reminder for next month does not block the operator."""
+    action, *answers = (RETRY, OVER) if shape is calls_send_refund else (RESTART,)
+    sent = await failed(restate, shape)
+    await answer(restate, action, sent.id, "Yes, go on beside it", *answers)
+    await restate.time.advance(HOUR / 2)
+    assert done == {"charge": 2, "ship": 1}
