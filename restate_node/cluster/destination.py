@@ -204,6 +204,13 @@ class DestinationResolver:
             return None
         return Destination(deployment, found.handler, found.protocol_version, pins=True)
 
+    def may_run(self, target: Target, destination: Destination) -> bool:
+        """Whether the call's kind fits the code that the destination's deployment has now."""
+        present = self._current.value.handler(
+            target.service, target.handler, self._defaults, destination.deployment.id
+        )
+        return present is None or may_run_as(target.kind, present.kind)
+
     def _look_up(
         self, target: Target, pinned: PinnedDeployment | None
     ) -> Destination | AttemptFailure:
