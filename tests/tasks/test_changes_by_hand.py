@@ -292,6 +292,65 @@ def test_each_setting_with_each_event(form, event, monkeypatch) -> None:
     run(story)
 
 
+def bank(days: int, **options: bool) -> Any:
+    async def charge(ctx: restate.Context) -> None: ...
+
+    service = restate.Service("Bank", idempotency_retention=timedelta(days), **options)
+    service.handler()(charge)
+    return restate.app([service])
+
+
+@pytest.mark.parametrize("is_set_in_fallback", [False, True])
+def test_a_fallback_changes_no_option_of_a_service(is_set_in_fallback: bool) -> None:
+    """Goal: the older version's values count only after a rollback. How: v2 restarts beside v1."""
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster(default_num_partitions=1)
+        shop = Shop(world, "workers", await world.connect(None))
+        patch = "PATCH", "/services/Bank", {"public": False, "idempotency_retention": "7d"}
+        wanted = {"Bank public": ("false", None), "Bank idempotency_retention": ("7d", "2d")}
+
+        async def values() -> tuple[bool, str]:
+            await asyncio.sleep(3)
+            service = await shop.admin("GET", "/services/Bank")
+            return service["public"], service["idempotency_retention"]
+
+        await shop.start(bank(1, ingress_private=False), "v1")
+        await shop.start(bank(2), "v2")
+        if not is_set_in_fallback:
+            await shop.admin(*patch)
+        await shop.processes[1].stop()
+        if is_set_in_fallback:
+            assert await values() == (True, "1d")
+            await shop.admin(*patch)
+        assert (await values(), await shop.by_hand()) == ((False, "7d"), wanted)
+        await shop.start(bank(2), "v2")
+        assert (await values(), await shop.by_hand()) == ((False, "7d"), wanted)
+        await shop.admin("POST", "/workers/use", {"application": "shop", "version": "v1"})
+        assert (await values(), await shop.by_hand()) == ((True, "1d"), {})
+
+    run(story)
+
+
+def test_a_value_that_is_set_after_the_removal_of_the_newer_version_stays() -> None:
+    """Goal: its return with the same declaration changes nothing. How: remove v2 by hand."""
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster(default_num_partitions=1)
+        shop = Shop(world, "workers", await world.connect(None))
+        await shop.start(bank(2), "v1")
+        await shop.start(bank(2), "v2")
+        newer = (await shop.admin("GET", "/services/Bank"))["deployment_id"]
+        await shop.processes[1].stop()
+        await asyncio.sleep(3)
+        await shop.admin("DELETE", f"/deployments/{newer}?force=true")
+        await shop.admin("PATCH", "/services/Bank", {"idempotency_retention": "7d"})
+        await shop.start(bank(2), "v2")
+        assert await shop.by_hand() == {"Bank idempotency_retention": ("7d", "2d")}
+
+    run(story)
+
+
 def with_bucket(world: WorkerWorld, monkeypatch) -> None:
     bucket, ports = SimBucket(world.loop.streams.stream("objects")), node_world.Ports
 

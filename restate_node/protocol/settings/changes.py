@@ -21,7 +21,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec import UNSET
 
-from restate_node.protocol.limits.declarations import stored, with_stored
+from restate_node.protocol.limits.declarations import declaring_revision, stored, with_stored
 from restate_node.protocol.schema_diff import changed_settings
 from restate_node.protocol.schema_registration import (
     RegistrationRejection,
@@ -69,7 +69,8 @@ def settled(before: Schema, after: Schema) -> Schema:
             # A controller of 0.15.0 has written these declarations.
             tasks = of_tasks.after_code(before, name, {}, are_new_written=True)
         if own or tasks or name in after.derived(stored):
-            decided = of_services.after_code(new, own) | of_tasks.after_code(after, name, tasks)
+            decided = of_services.after_code(declaring_revision(after, name), own)
+            decided |= of_tasks.after_code(after, name, tasks)
             schema = _with(schema, name, own, decided)
     return _next(before, schema) if after is before else schema
 
@@ -123,7 +124,8 @@ def by_hand(schema: Schema, service: str) -> dict[str, ByHand]:
     found = {name: one.by_hand for name, one in {**own, **tasks}.items() if one.is_by_hand}
     if not found:
         return {}
-    declared = {**of_services.declared_by(latest, own), **of_tasks.Code.of(schema, service).wanted}
+    code = of_services.declared_by(declaring_revision(schema, service) or latest, own)
+    declared = {**code, **of_tasks.Code.of(schema, service).wanted}
     return {
         name: ByHand(value, declared.get(name))
         for name, value in sorted(found.items())
@@ -144,7 +146,8 @@ def modify(schema: Schema, service: str, change: ServiceChange) -> Schema | Regi
     given[PUBLIC] = None if change.public is None else str(change.public).lower()
     own, tasks = _parts(schema.settings.get(service, {}))
     own = of_services.found_by_hand(known, own, is_replaced=False)
-    declared = of_services.declared_by(known, own)
+    # A removed owner may return. Most releases declare what their predecessor has declared.
+    declared = of_services.declared_by(declaring_revision(schema, service) or known, own)
     new = {
         name: set_by_hand(declared.get(name), value)
         for name, value in given.items()

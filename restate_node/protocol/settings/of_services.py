@@ -64,7 +64,7 @@ def found_by_hand(service: Service | None, settings: Settings, *, is_replaced: b
 
 
 def after_code(service: Service | None, settings: Settings) -> dict[str, Setting]:
-    """The settings that stay when this revision gets the new calls."""
+    """The settings that stay when the declarations of this revision count."""
     declared = declared_by(service, settings)
     decided = {name: after_declaration(one, declared.get(name)) for name, one in settings.items()}
     return {name: one for name, one in decided.items() if one.is_by_hand}

@@ -26,6 +26,7 @@ from restate_node.protocol.limits.declarations import (
     NO_LIMITS,
     Declaration,
     declarations_of,
+    declaring_revision,
     is_fallback,
     is_stored,
     stricter,
@@ -105,7 +106,7 @@ class Code:
     def of(schema: Schema, service: str) -> Code:
         declared, latest = _declared_by_owner(schema, service), schema.service(service)
         wanted = _in_fallback(schema, service, declared) if is_fallback(schema, service) else None
-        owner = None if wanted is None else _owner(schema, service)
+        owner = None if wanted is None else declaring_revision(schema, service)
         tasks = frozenset(
             {*declarations_of(latest), *declarations_of(owner), *map(task_of, declared)}
         )
@@ -147,7 +148,7 @@ def _declared_by_owner(schema: Schema, service: str) -> dict[str, str]:
     """The declarations that count. A removed owner has left them in the settings."""
     if not is_fallback(schema, service):
         return _declared_by(schema.service(service))
-    if (owner := _owner(schema, service)) is not None:
+    if (owner := declaring_revision(schema, service)) is not None:
         return _declared_by(owner)
     settings = schema.settings.get(service, {}).items()
     return {name: one.declared for name, one in settings if one.declared and task_of(name)}
@@ -205,12 +206,6 @@ def _says_nothing(service: Service | None, task: str) -> bool:
     """Up to format 9, a worker wrote its rule and its schedule itself."""
     handler = service.handlers.get(task) if service else None
     return bool(handler and handler.metadata.keys() & {TASK_KEY, DECLARATION_KEY} == {TASK_KEY})
-
-
-def _owner(schema: Schema, service: str) -> Service | None:
-    application = application_named(schema, names_of(schema.latest_deployment(service))[0])
-    version = application and application.versions.get(application.newest(service))
-    return version.services.get(service) if version else None
 
 
 def _in_fallback(schema: Schema, service: str, declared: Mapping[str, str]) -> Values:
