@@ -52,7 +52,9 @@ class Ledger:
             keys = {(name, named[key]) for key in KEYS if key in named}
             self.effects[name] += not keys & self._keys
             self._keys |= keys
-            self.callbacks += filter(None, [named.get("callback_id")])
+            self.callbacks += filter(
+                None, [named.get("callback_id"), named.get("chunk", {}).get("approval")]
+            )
             result = action(*arguments, **named)
             return await result if inspect.isawaitable(result) else result
 
@@ -74,10 +76,12 @@ def application_of(monkeypatch: pytest.MonkeyPatch, source: str) -> Any:
     else:
         versions = [(ROOT / page).read_text("utf-8")]
     code = versions[0 if source.endswith(" first") else -1]
-    exec(compile(code, source, "exec", dont_inherit=True), names := {"__name__": "recipe"})
-    return names["app"]
+    install(monkeypatch, "recipe", {})
+    exec(compile(code, source, "exec", dont_inherit=True), names := vars(sys.modules["recipe"]))
+    return names["app"] if "app" in names else sdk.app([names["mail"]])
 
 
+UPLOAD = {"tenant": "acme", "pages": ["a", "b"]}
 TRIP = {"reserve flight": 2, "release flight": 1, "release hotel": 1, "reserve hotel": 1}
 CASES = [  # the program, its call, the step that fails, the answers of a retry, and the effects
     ("tutorial shop.py first", ("Order/1/run", 2), "charge", [], {"charge": 1, "ship": 1}),
@@ -105,6 +109,25 @@ CASES = [  # the program, its call, the step that fails, the answers of a retry,
         "remind",
         [],
         {"code": 1, "welcome": 1, "remind": 1},
+    ),
+    ("streams answers.py", ("Chat/answer", "hello"), "ask", [], {"ask": 1}),
+    ("embedded web.py", ("Mail/welcome", "ada"), "send", [], {"send": 1}),
+    ("workers mailer.py", ("Mail/welcome", "ada"), "send", [], {"send": 1}),
+    ("test-fixture greeter.py", ("Cart/a/pay", 5), "charge", [], {"charge": 1}),
+    ("examples/pipeline/documents.py", ("Document/a/run", UPLOAD), "ask", [], {"ask": 2}),
+    (
+        "examples/script/mailing.py",
+        ("Mailing/a/run", ["ada", "bo"]),
+        "send to bo",
+        [],
+        {"send to ada": 1, "send to bo": 1},
+    ),
+    (
+        "examples/agent/support.py",
+        ("Support/ask", "Where is it?"),
+        "ask carrier",
+        [],
+        {"Model call": 2, "ask carrier": 1},
     ),
 ]
 
@@ -138,8 +161,29 @@ async def test_each_effect_stands_once(
     assert ledger.effects == Counter(expected) + repeated
     if source == "tutorial shop.py":
         assert await restate.state("Stock", "lamp") == {"reserved": {"1": 2}}
-    if source.startswith("examples"):
+    if source.startswith("examples/shop"):
         assert await restate.state("Stock", "lamp") == {"left": 8}
+
+
+@pytest.mark.parametrize(("action", "answers"), [(RETRY, ["No, go on"] * 2), (RESTART, [])])
+async def test_the_chat_refunds_once(restate: Cluster, monkeypatch, action, answers) -> None:
+    """Goal: after a restart, the refund needs a new approval. A retry keeps the one it has."""
+    ledger = Ledger(monkeypatch, "decided")
+    await restate.register(application_of(monkeypatch, "examples/agent/chat.py"))
+    sent = await restate.send("Chat/a/ask", "My parcel is lost")
+    await restate.time.advance(timedelta(hours=1))
+    await restate.resolve_awakeable(ledger.callbacks[0], True)
+    with pytest.raises(HandlerFailed):
+        await sent.attach()
+    ledger.refused = None
+
+    await answer(restate, action, sent.id, *answers)
+    await restate.time.advance(timedelta(hours=1))
+    if action is RESTART:
+        assert not ledger.effects["decided"]
+        await restate.resolve_awakeable(ledger.callbacks[-1], True)
+        await restate.time.advance(timedelta(hours=1))
+    assert (ledger.effects["ask"], ledger.effects["decided"]) == (1 + (action is RESTART), 1)
 
 
 @pytest.mark.parametrize(

@@ -101,6 +101,37 @@ async def calls(ctx) -> None:
     await ctx.service_call(do, "ship")
 
 
+async def waits(ctx) -> None:
+    await ctx.service_call(do, "long")
+
+
+async def reminds(ctx) -> None:
+    try:
+        await step(ctx, "ship")
+    except restate.TerminalError:
+        ctx.service_send(do, "remind", send_delay=timedelta(days=1))
+        raise
+
+
+async def leaves_a_call(ctx) -> None:
+    try:
+        await step(ctx, "ship")
+    except restate.TerminalError:
+        await ctx.service_call(do, "long").invocation_id()
+        raise
+
+
+async def approves(ctx) -> None:
+    await step(ctx, "ship")
+    await ctx.promise("approved").value()
+
+
+@job.handler()
+async def approve(ctx: restate.WorkflowSharedContext, answer: str) -> str:
+    await ctx.promise("approved").resolve(answer)
+    return answer
+
+
 @pytest.fixture(autouse=True)
 def in_an_outage(node: NodeProcess) -> None:
     done.clear()
@@ -119,11 +150,11 @@ def failed(node: NodeProcess, shape: str, key: str) -> str:
     return id
 
 
-def finish(page: Page, node: NodeProcess, id: str, *buttons: str) -> None:
-    """End the outage, and press Retry and then these buttons. The last one closes the dialog."""
+def finish(page: Page, node: NodeProcess, id: str, *buttons: str, verb: str = RETRY) -> None:
+    """End the outage, and press the verb and then these buttons. The last one closes the dialog."""
     outage.clear()
     auth(page, node, f"invocations/{id}")
-    press(page, "Retry…")
+    press(page, f"{verb}…")
     for button in buttons[:-1]:
         press(page.get_by_role("dialog"), button)
     confirm(page, buttons[-1])
@@ -143,6 +174,7 @@ def slow(*values: object):
         slow("pages", ["No, go on, and let 'page' run again", "No, go on", RETRY]),
         slow("deadline", ["Yes, let it begin again", RETRY]),
         slow("parallel", ["Yes, let it run again", RETRY]),
+        slow("leaves_a_call", ["No, go on", RETRY]),
         slow("bad_result", ["The result of 'ask' was bad: run it again", RETRY]),
     ],
 )
@@ -150,6 +182,40 @@ def test_answers_finish_a_run(page: Page, node: NodeProcess, shape: str, buttons
     """Goal: only buttons are needed, and each answer shows its new plan first."""
     finish(page, node, failed(node, shape, shape), *buttons)
     assert done["charge"] - done["refund"] == (shape == "saga")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("shape", "answers"),
+    [
+        ("saga", ["Yes, purge them first", "Purge"]),
+        ("saga", ["No, keep the results of 'Teller/do'"]),
+        ("reminds", ["Yes, go on beside it"]),
+        ("approves", ["Yes, keep it"]),
+    ],
+)
+def test_answers_finish_a_restart(page: Page, node: NodeProcess, shape: str, answers) -> None:
+    """Goal: for each thing that the former run has left."""
+    id = failed(node, shape, key := f"{shape}-{len(answers)}")
+    if shape == "approves":
+        call(node, f"Job/{key}/approve", "yes")
+    finish(page, node, id, *answers, "Restart", verb="Restart")
+    assert done["charge"] == (len(answers) if shape == "saga" else 0)
+
+
+@pytest.mark.slow
+def test_a_filter_asks_about_a_killed_callee(page: Page, node: NodeProcess) -> None:
+    """Goal: the answer names the run by its id, which overrides the kill."""
+    id = send(node, "Job/killed/run", "waits")
+    [callee] = wait_for_rows(node, f"invoked_by_id = '{id}' and status = 'running'")
+    node.ctl_json("invocations", "kill", callee["id"])
+    wait_for_rows(node, f"id = '{id}' and completion_result = 'failure'")
+    outage.clear()
+    auth(page, node, "invocations?service=Job&key=killed")
+    for button in ("Retry…", "Yes, go on", "Yes, let it run again"):
+        press(page, button)
+    confirm(page, RETRY)
+    wait_for_rows(node, f"id = '{id}' and completion_result = 'success'")
 
 
 @pytest.mark.slow

@@ -15,12 +15,14 @@ from restate_node.roles.worker.loop_budget import PARTITIONS_TURN_S_MAX
 from restate_node.runtime.simulated.loop import SimLoop
 from restate_node.sim.workloads.fake_sdk import SdkContext
 from restate_node.types.execution.invocations import Caller, Invocation, raw_id
+from restate_node.types.execution.journal import Entry, MessageType
 from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.ids import LogId, PartitionId
 from restate_node.types.partition_keys import partition_key_of_key
 from restate_node.types.partitions import PartitionTable
 from restate_node.types.wal import (
     NOTHING,
+    CancelCall,
     Command,
     FireTimer,
     Invoke,
@@ -185,7 +187,7 @@ THIRD_LOG = LogId(2)
 CALLEE, TARGET = raw_id(1 << 63, 1), Target(TargetKind.SERVICE, "Greeter", "greet", "")
 CALL = Invocation(CALLEE, TARGET, b"")
 RETRY_CALL = RetryCall(CALLEE, Caller(raw_id(7, 1), TARGET, 1), None)
-RETRIES_PER_TURN = round(PARTITIONS_TURN_S_MAX / outbox.RETRIED_CALL_S)
+RETRIES_PER_TURN = round(PARTITIONS_TURN_S_MAX / outbox.PACED_MESSAGE_S)
 
 
 async def fill_outboxes(world: World, command: Command, count: int) -> list[outbox.Outbox]:
@@ -214,11 +216,12 @@ async def fill_outboxes(world: World, command: Command, count: int) -> list[outb
     [
         (RETRY_CALL, RETRIES_PER_TURN),
         (RepeatCall(CALL), RETRIES_PER_TURN),
+        (CancelCall(CALLEE, Entry(MessageType.SIGNAL_NOTIFICATION, b""), 1), RETRIES_PER_TURN),
         (Invoke(CALL), 2 * outbox.MESSAGES_PER_TURN_MAX),
     ],
-    ids=["retried", "repeated", "ordinary"],
+    ids=["retried", "repeated", "cancelled", "ordinary"],
 )
-def test_the_messages_of_retries_share_a_turn_of_the_loop(
+def test_retries_and_cancellations_share_a_turn_of_the_loop(
     command: Command, per_turn: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Goal: a new call finds few of them before it in its log, and other messages are not slowed
