@@ -33,8 +33,9 @@ LEFT_OUT = {
     "test_a_plain_script_stays_light": "it lists internal modules",
     "test_the_tables_are_complete": "the old manual cannot name what an internal enum has gained",
     "test_mixed_releases": "it unpacks another release, and this tree has no history",
+    "test_fan_outs": "it imports an internal name",
 }
-"""With the reason. It is never that a user's program has broken."""
+"""Tests and files, with the reason. It is never that a user's program has broken."""
 CHANGED: dict[str, str] = {
     **dict.fromkeys(
         (
@@ -61,6 +62,7 @@ CHANGED: dict[str, str] = {
         ),
         "a retry asks questions, does not go back behind a success, and does not stop with 412",
     ),
+    "test_arguments_wait_behind_a_limit": "under the fixture, a waiting handler now suspends",
 }
 """The tests of a default that has changed on purpose. The changelog has the step for each."""
 
@@ -77,6 +79,7 @@ def test_programs_of_the_release_still_work(tmp_path: Path, suite: str) -> None:
     command = [
         *(sys.executable, "-m", "pytest", "--tb=short", "-m", ""),
         *("-k", f"not ({' or '.join(LEFT_OUT | CHANGED)})"),
+        *(f"--ignore-glob=*/{name}.py" for name in LEFT_OUT),
         *(path for found in paths for path in found),
     ]
     assert subprocess.run(command, cwd=tree).returncode == 0
