@@ -28,7 +28,13 @@ from restate_node.types.execution.invocations import (
     raw_id,
 )
 from restate_node.types.execution.journal import CANCEL_SIGNAL, AwaitPoint
-from restate_node.types.execution.progress import Completed, Postponed, ProposedEntry, Suspended
+from restate_node.types.execution.progress import (
+    BackingOff,
+    Completed,
+    Postponed,
+    ProposedEntry,
+    Suspended,
+)
 from restate_node.types.execution.retries import RetryPlan
 from restate_node.types.messages.invocations import ControlAction
 from restate_node.types.partition_keys import partition_key_of_key
@@ -279,6 +285,18 @@ def test_a_cancelled_caller_shares_the_slot_of_its_callee(holder: str) -> None:
     assert scope.started[1:] == ([callee, caller] if first == callee else [first])
     scope.finish(first)
     assert later not in scope.started
+
+
+def test_a_cancelled_caller_shares_that_slot_after_a_failed_attempt() -> None:
+    """Goal: its callee does not run to its end meanwhile."""
+    scope = Contest("slot").scope
+    caller, callee = scope.add(), raw_id(KEY, 1000)
+    scope.report(caller, scoped_call(callee, 1))
+    scope.report(caller, end=Suspended(AwaitPoint((2,), (CANCEL_SIGNAL,))))
+    scope.order(CANCEL, caller)
+    scope.report(caller, end=BackingOff(scope.now_ms, 1, 1))
+    scope.fire_due()
+    assert scope.started == [caller, callee, caller, caller]
 
 
 def test_a_reservation_keeps_only_the_freed_slots() -> None:

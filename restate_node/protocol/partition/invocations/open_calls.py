@@ -23,6 +23,7 @@ from restate_node.protocol.partition.invocations.lifecycle import (
     enqueue,
     offer_key,
     owner_of,
+    run_beyond_limits,
 )
 from restate_node.protocol.partition.invocations.reservations import (
     OF_CALLER,
@@ -136,7 +137,20 @@ def postpone(context: ApplyContext, command: PostponeCall) -> None:
         offer_key(context, invocation, owner_of(invocation, record))
 
 
-def has_lent_slot(context: ApplyContext, caller: RawInvocationId, scope: str | None) -> bool:
+def share_lent_slot(
+    context: ApplyContext, caller: RawInvocationId, record: InvocationRecord
+) -> bool:
+    """Start a cancelled caller that is in line, if one of its callees has its slot.
+
+    Otherwise it would wait for that callee, which would go on to its next steps.
+    """
+    may_share = context.has(Feature.OWN_CALLS) and record.commands > 1
+    if is_shared := may_share and _has_lent_slot(context, caller, record.target.scope):
+        run_beyond_limits(context, caller, record)
+    return is_shared
+
+
+def _has_lent_slot(context: ApplyContext, caller: RawInvocationId, scope: str | None) -> bool:
     """Whether a call below this caller holds a slot, and the whole chain is in this scope."""
     callers, seen = [caller], {caller}
     while callers:
