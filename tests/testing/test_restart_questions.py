@@ -104,3 +104,11 @@ async def test_a_new_run_may_begin_beside_a_harmless_send(restate: Cluster, shap
     await answer(restate, action, sent.id, "Yes, go on beside it", *answers)
     await restate.time.advance(HOUR / 2)
     assert done == {"charge": 2, "ship": 1}
+
+
+async def test_a_new_run_waits_for_the_sends_of_callees(restate: Cluster) -> None:
+    """Goal: the late compensation of a callee undoes no new work."""
+    sent = await failed(restate, calls_send_refund)
+    await restate.time.advance(HOUR / 2)
+    [refusal] = (await run_batch(restate, BatchRequest(RESTART, Selection((sent.id,))))).refusals
+    assert "wait for its call" in refusal.error
