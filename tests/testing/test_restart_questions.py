@@ -18,6 +18,7 @@ from tests.testing.test_runs_of_one_key import (
     keyed_charge,
     leaves_a_call,
     promise,
+    saga_above_a_send,
     sends_its_refund,
 )
 from tests.testing.test_runs_of_one_key import nothing_done as nothing_done
@@ -112,3 +113,13 @@ async def test_a_new_run_waits_for_the_sends_of_callees(restate: Cluster) -> Non
     await restate.time.advance(HOUR / 2)
     [refusal] = (await run_batch(restate, BatchRequest(RESTART, Selection((sent.id,))))).refusals
     assert "wait for its call" in refusal.error
+
+
+async def test_no_purge_hides_an_open_call(restate: Cluster) -> None:
+    """Goal: the restart still finds the send of a child workflow, and then purges that child."""
+    sent = await failed(restate, saga_above_a_send)
+    await restate.time.advance(HOUR / 2)
+    [child] = (one.id for one in await restate.invocations() if one.target == "Order/child/run")
+    await answer(restate, RETRY, child, OVER, "Yes, go on beside it", "Yes, purge them first")
+    await sent.attach()
+    assert done == {"charge": 2, "release": 1, "ship": 1}

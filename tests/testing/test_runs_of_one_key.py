@@ -218,6 +218,14 @@ async def calls_send_refund(ctx) -> None:
     await ctx.service_call(send_refund, None)
 
 
+async def saga_above_a_send(ctx) -> None:
+    try:
+        await ctx.workflow_call(run, "child", "sends_its_refund")
+    except sdk.TerminalError:
+        await step(ctx, "release")
+        raise
+
+
 async def wires(ctx) -> None:
     for who in ("ship", "b", "ship"):
         try:
