@@ -123,3 +123,12 @@ async def test_no_purge_hides_an_open_call(restate: Cluster) -> None:
     await answer(restate, RETRY, child, OVER, "Yes, go on beside it", "Yes, purge them first")
     await sent.attach()
     assert done == {"charge": 2, "release": 1, "ship": 1}
+
+
+async def test_a_restart_asks_about_the_call_of_a_former_run(restate: Cluster) -> None:
+    """Goal: an order pays again if its second run has refunded the keyed charge of its first."""
+    await failed(restate, "Bank/pack_and_buy", "pack")
+    sent = await failed(restate, "Bank/pack_and_buy", key="b")
+    await answer(restate, RETRY, sent.id, OVER, "Yes, purge them first")
+    await restate.time.advance(HOUR)
+    assert done == {"charge": 2, "pack": 2, "refund": 1, "ship": 1}

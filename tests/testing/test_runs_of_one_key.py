@@ -72,6 +72,12 @@ async def buy(ctx: sdk.Context) -> None:
 
 
 @bank.handler()
+async def pack_and_buy(ctx: sdk.Context) -> None:
+    await ctx.service_call(do, "charge", idempotency_key="cart")
+    await saga(ctx, step(ctx, "pack"))
+
+
+@bank.handler()
 async def buy_and_ship(ctx: sdk.Context) -> None:
     for what in ("charge", "ship"):
         await ctx.service_call(do, what, idempotency_key=what)

@@ -22,7 +22,7 @@ from restate_node.types.execution.retries import RetryTerms
 async def check_calls(controls: InvocationControl, restart: BatchRequest) -> None:
     """Check the calls of the one invocation to restart. Raises Unanswered and LeaderTimeout."""
     [id] = restart.selection.ids
-    _ask(questions.about_calls(restart, await leftovers(controls, id)))
+    _ask(questions.about_calls(restart, await leftovers(controls, id, with_joined=True)))
 
 
 async def check_replaceable(
