@@ -18,6 +18,7 @@ from tests.testing.test_runs_of_one_key import (
     keyed_charge,
     leaves_a_call,
     promise,
+    saga_above,
     saga_above_a_send,
     sends_its_refund,
 )
@@ -132,3 +133,11 @@ async def test_a_restart_asks_about_the_call_of_a_former_run(restate: Cluster) -
     await answer(restate, RETRY, sent.id, OVER, "Yes, purge them first")
     await restate.time.advance(HOUR)
     assert done == {"charge": 2, "pack": 2, "refund": 1, "ship": 1}
+
+
+async def test_a_filter_restarts_no_awaited_callee(restate: Cluster) -> None:
+    """Goal: a refunded order does not ship."""
+    await failed(restate, saga_above)
+    plan = await run_batch(restate, BatchRequest(RESTART, Selection(service="Bank")))
+    await restate.time.advance(HOUR)
+    assert plan.left_alone == 1 and done == {"charge": 1, "release": 1, "refund": 1}
