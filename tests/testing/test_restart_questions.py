@@ -12,6 +12,7 @@ from tests.testing.test_runs_of_one_key import (
     APP,
     HOUR,
     OVER,
+    approved_child,
     calls_send_refund,
     done,
     failed,
@@ -141,3 +142,23 @@ async def test_a_filter_restarts_no_awaited_callee(restate: Cluster) -> None:
     plan = await run_batch(restate, BatchRequest(RESTART, Selection(service="Bank")))
     await restate.time.advance(HOUR)
     assert plan.left_alone == 1 and done == {"charge": 1, "release": 1, "refund": 1}
+
+
+@pytest.mark.parametrize(("given", "expected"), [("wait", "no answer"), ("keep", "receipt")])
+@pytest.mark.parametrize(("action", "yes"), [(RETRY, OVER), (RESTART, "Yes, purge them first")])
+async def test_a_purged_child_may_keep_its_promise(restate, action, yes, given, expected) -> None:
+    """Goal: an approval for a child workflow is not lost when that starts over."""
+    sent = await failed(restate, approved_child)
+    await restate.call("Order/child/paid", "receipt")
+    await answer(restate, action, sent.id, f"{yes}, and {given}")
+    assert await sent.attach() == expected and done["charge"] == 2
+
+
+async def test_a_restart_waits_for_the_hook(restate: Cluster) -> None:
+    """Goal: a refund by a hook does not land after the new run."""
+    sent = await failed(restate, "Watched/plain")
+    await restate.time.advance(1)
+    [refusal] = (await run_batch(restate, BatchRequest(RESTART, Selection((sent.id,))))).refusals
+    assert "wait for its call" in refusal.error and "'Bank/page'" in refusal.error
+    await restate.time.advance(HOUR)
+    await answer(restate, RESTART, sent.id)

@@ -54,7 +54,8 @@ async def do(ctx: sdk.Context, what: str) -> None:
 
 @bank.handler()
 async def page(ctx: sdk.Context, event: dict) -> None:
-    """Undoes nothing."""
+    """Undoes nothing, and takes a minute."""
+    await ctx.sleep(HOUR / 60)
 
 
 async def saga(ctx, charge=None) -> None:
@@ -99,6 +100,15 @@ async def keyed_charge(ctx) -> None:
 async def child_saga(ctx) -> None:
     await step(ctx, "prepare")
     await ctx.workflow_call(run, f"{ctx.key()}-child", "saga")
+
+
+async def approved_child(ctx) -> str:
+    return await ctx.workflow_call(run, "child", "approved_saga")
+
+
+async def approved_saga(ctx) -> str:
+    await saga(ctx)
+    return await promise(ctx)
 
 
 async def attaches(ctx) -> None:

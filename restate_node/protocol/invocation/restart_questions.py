@@ -16,10 +16,10 @@ from msgspec.structs import replace
 
 from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.protocol.invocation.retry_questions import (
+    after_purge,
     choice_of,
     listed,
     open_call_text,
-    purge_of,
     shown,
     with_flags,
 )
@@ -39,8 +39,13 @@ def about_key(restart: BatchRequest, run: ChainRow, *, may_replace: bool) -> Que
     return _question(restart, f"{reason}. Shall it run under another key?", other)
 
 
-def about_calls(restart: BatchRequest, left: Sequence[ChainRow]) -> Question | None:
-    """Ask about the calls below the former run that are in the way, and not kept."""
+def about_calls(
+    restart: BatchRequest, left: Sequence[ChainRow], unread: Sequence[str] = ()
+) -> Question | None:
+    """Ask about the calls below the former run that are in the way, and not kept.
+
+    `unread` are the promises that the failed workflows among them have not read.
+    """
     keep = restart.retry.keep
     if OPEN_CALLS not in keep and (text := open_call_text(left)):
         beside = choice_of("Yes, go on beside it", with_flags(restart, keep=[OPEN_CALLS]))
@@ -48,15 +53,13 @@ def about_calls(restart: BatchRequest, left: Sequence[ChainRow]) -> Question | N
     keyed = [row for row in left if row.status == "completed" and row.handler not in keep]
     if not keyed:
         return None
-    choices = [choice_of("Yes, purge them first", *purge_of(keyed), restart)]
+    choices = after_purge("Yes, purge them first", keyed, unread, restart)
     # A failed call would only fail again, so both answers purge it.
     failed = [row for row in keyed if row.completion_failure is not None]
     handlers = sorted({row.handler for row in keyed if row.completion_failure is None})
     if handlers:
         kept = with_flags(restart, keep=handlers)
-        choices += [
-            choice_of(f"No, keep the results of {_names(handlers)}", *purge_of(failed), kept)
-        ]
+        choices += after_purge(f"No, keep the results of {_names(handlers)}", failed, unread, kept)
     text = (
         f"its calls with keys, such as {keyed[0].id}, give their former answers if the new run "
         "uses the same keys. Shall they run again, as after a refund?"

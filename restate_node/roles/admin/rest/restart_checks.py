@@ -5,12 +5,15 @@ Drives `protocol.invocation.restart_questions`. Used by `rest.invocations` and `
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.invocation import restart_questions as questions
+from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.protocol.invocation.retry_questions import restart_of
-from restate_node.roles.admin.call_chains import leftovers, read_row
+from restate_node.roles.admin.call_chains import leftovers, read_row, unread_promises
 from restate_node.roles.admin.invocation_control import InvocationControl
 from restate_node.roles.admin.rest.json_bodies import ApiError, Unanswered
 from restate_node.types.data_format import Feature
@@ -22,7 +25,20 @@ from restate_node.types.execution.retries import RetryTerms
 async def check_calls(controls: InvocationControl, restart: BatchRequest) -> None:
     """Check the calls of the one invocation to restart. Raises Unanswered and LeaderTimeout."""
     [id] = restart.selection.ids
-    _ask(questions.about_calls(restart, await leftovers(controls, id, with_joined=True)))
+    left = await leftovers(controls, id, with_joined=True)
+    _ask(questions.about_calls(restart, left, await unread_promises(controls, left)))
+
+
+def check_events(restart: BatchRequest, events: Sequence[ChainRow]) -> None:
+    """Check the open hook events of the invocation to restart, which no journal shows."""
+    _ask(questions.about_calls(restart, events))
+
+
+async def kept_by_purge(controls: InvocationControl, id: str, terms: RetryTerms) -> tuple[str, ...]:
+    """The promises that a purge leaves to the next run of the key. Raises LeaderTimeout."""
+    row = await read_row(controls, id) if terms.keep else None
+    unread = await unread_promises(controls, [row] if row else [])
+    return tuple(name for name in unread if name in terms.keep)
 
 
 async def check_replaceable(
