@@ -62,6 +62,15 @@ CHANGED: dict[str, str] = {
         ),
         "a retry asks questions, does not go back behind a success, and does not stop with 412",
     ),
+    **dict.fromkeys(
+        (
+            "test_an_operator_lifts_a_limit",
+            "test_the_start_of_a_worker_ends_a_change_by_hand",
+            "test_a_change_by_hand_that_outlasts_a_start_is_logged",
+            "test_an_old_worker_starts_during_a_release",
+        ),
+        "the start of a worker writes no unchanged declaration",
+    ),
     "test_arguments_wait_behind_a_limit": "under the fixture, a waiting handler now suspends",
 }
 """The tests of a default that has changed on purpose. The changelog has the step for each."""
