@@ -332,6 +332,40 @@ def test_a_fallback_changes_no_option_of_a_service(is_set_in_fallback: bool) -> 
     run(story)
 
 
+@pytest.mark.parametrize("rollback", ["use", "pin", "redeploy"])
+def test_a_fallback_before_the_first_call_changes_no_option_of_an_object(rollback: str) -> None:
+    """Goal: only a rollback replaces the value. How: v2 stops before it owns the object."""
+
+    def account(days: int) -> Any:
+        async def charge(ctx: restate.ObjectContext) -> None: ...
+
+        service = restate.VirtualObject("Bank", idempotency_retention=timedelta(days))
+        service.handler()(charge)
+        return restate.app([service])
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster(default_num_partitions=1)
+        shop = Shop(world, "workers", await world.connect(None))
+        await shop.start(account(1), "v1")
+        await shop.start(account(2), "v2")
+        await shop.admin("PATCH", "/services/Bank", {"idempotency_retention": "7d"})
+        await shop.processes[1].stop()
+        await asyncio.sleep(40)
+        await shop.start(account(2), "v2")
+        assert await shop.by_hand() == {"Bank idempotency_retention": ("7d", "2d")}
+        if rollback == "redeploy":
+            await shop.operator.run(shop.operator.node.request("POST", "/Bank/ada/charge"))
+            await shop.processes[2].stop()
+            await shop.start(account(1), "v1")
+            await asyncio.sleep(40)
+        else:
+            chosen = {"application": "shop", "version": "v1"}
+            await shop.admin("POST", f"/workers/{rollback}", chosen)
+        assert (await shop.admin("GET", "/services/Bank"))["idempotency_retention"] == "1d"
+
+    run(story)
+
+
 def test_a_value_that_is_set_after_the_removal_of_the_newer_version_stays() -> None:
     """Goal: its return with the same declaration changes nothing. How: remove v2 by hand."""
 

@@ -32,6 +32,7 @@ from restate_node.protocol.schema_registration import (
 from restate_node.protocol.settings import of_services, of_tasks
 from restate_node.protocol.settings.of_tasks import task_of
 from restate_node.protocol.settings.precedence import set_by_hand
+from restate_node.protocol.versions.application import application_named, names_of
 from restate_node.types.execution.handler_durations import Durations, written_durations
 from restate_node.types.execution.schema import PUBLIC, Deployment, Schema, Service
 from restate_node.types.execution.service_settings import Setting, Settings, Values
@@ -69,7 +70,7 @@ def settled(before: Schema, after: Schema) -> Schema:
             # A controller of 0.15.0 has written these declarations.
             tasks = of_tasks.after_code(before, name, {}, are_new_written=True)
         if own or tasks or name in after.derived(stored):
-            decided = of_services.after_code(declaring_revision(after, name), own)
+            decided = of_services.after_code(_replacing_revision(before, after, name), own)
             decided |= of_tasks.after_code(after, name, tasks)
             schema = _with(schema, name, own, decided)
     return _next(before, schema) if after is before else schema
@@ -230,6 +231,26 @@ def _is_replaced(before: Schema, after: Schema, service: str) -> bool:
         return True
     former, present = old.services[service], new.services[service]
     return present.declared is not None and present.overrides != former.overrides
+
+
+def _replacing_revision(before: Schema, after: Schema, service: str) -> Service | None:
+    """The revision whose declarations replace values of the service itself that were set by hand.
+
+    A release owns an object or a workflow only from its first attempt on, so `is_fallback` misses
+    an earlier fallback. Older code therefore counts only in the step that rolls back to it.
+    """
+    revision = declaring_revision(after, service)
+    name, route = names_of(after.latest_deployment(service))
+    former, application = application_named(before, name), application_named(after, name)
+    if not (revision and application and route) or revision.type is ServiceType.SERVICE:
+        return revision
+    history, versions = application.history, application.versions
+    owner = former.ownership.owners.get(service, "") if former else ""
+    if history.is_pinned or history.is_older(route, owner):
+        return revision
+    newer = (one for one in history.order if history.is_older(route, one))
+    may_return = any(one not in versions or service in versions[one].services for one in newer)
+    return None if may_return else revision
 
 
 def _with_tasks(schema: Schema, service: str, own: Settings, tasks: Settings) -> Schema:
