@@ -13,6 +13,7 @@ import restate
 
 from restate_node import Tasks
 from restate_node.cluster.rule_store import RuleStore
+from restate_node.roles.admin.releases.declarations import DeclarationWriter
 from restate_node.runtime.simulated.objects import SimBucket
 from restate_node.sim.restoring.site import BACKUP, URL
 from restate_node.types.archives.backups import Progress
@@ -381,6 +382,39 @@ def test_a_value_that_is_set_after_the_removal_of_the_newer_version_stays() -> N
         await shop.admin("PATCH", "/services/Bank", {"idempotency_retention": "7d"})
         await shop.start(bank(2), "v2")
         assert await shop.by_hand() == {"Bank idempotency_retention": ("7d", "2d")}
+
+    run(story)
+
+
+@pytest.mark.parametrize("cron", [None, "0 4 * * *"], ids=["deleted", "moved"])
+def test_a_change_outlasts_a_simultaneous_write_of_its_schedule(cron, monkeypatch) -> None:
+    """Goal: the operator's value applies. How: it comes between the controller's read and write."""
+
+    def limited(concurrency: int | None) -> Any:
+        async def nightly() -> None: ...
+
+        jobs = Tasks("Jobs")
+        jobs.task(cron="0 3 * * *", concurrency=concurrency)(nightly)
+        return restate.app([jobs.service])
+
+    write = DeclarationWriter._write
+
+    async def late(*arguments: Any) -> Any:
+        await asyncio.sleep(2)
+        return await write(*arguments)
+
+    async def story(world: WorkerWorld) -> None:
+        await world.cluster(default_num_partitions=1)
+        shop, path = Shop(world, "http", await world.connect(None)), "/schedules/tasks.Jobs.nightly"
+        await shop.start(limited(None), "v1")
+        monkeypatch.setattr(DeclarationWriter, "_write", late)
+        await shop.start(limited(2), "v2")
+        if cron is None:
+            await shop.admin("DELETE", path)
+        else:
+            await shop.admin("PUT", path, await shop.admin("GET", path) | {"cron": cron})
+        await asyncio.sleep(10)
+        assert (await shop.schedules()).get("nightly", {}).get("cron") == cron
 
     run(story)
 

@@ -183,7 +183,13 @@ def changed_by_hand(schema: Schema, service: str, values: Values) -> Schema:
     """Note that an operator has given these values to the rules or schedules of a service."""
     after = settled(schema, schema)
     code, (own, tasks) = of_tasks.Code.of(after, service), _parts(after.settings.get(service, {}))
-    tasks |= {name: code.after_change(name, tasks.get(name), one) for name, one in values.items()}
+    for name, value in values.items():
+        task, _, field = name.rpartition(".")
+        new = code.after_change(name, tasks.get(name), value)
+        if field in of_tasks.OF_SCHEDULE and of_tasks.is_due(tasks, task, of_tasks.OF_SCHEDULE):
+            # The controller may be overwriting this change: only rules have a precondition.
+            new = msgspec.structs.replace(new, is_written=False)
+        tasks[name] = new
     return _next(schema, _with_tasks(after, service, own, tasks))
 
 
