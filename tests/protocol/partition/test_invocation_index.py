@@ -61,6 +61,22 @@ def test_the_newest_are_found_without_looking_into_all_groups() -> None:
         assert tables.polls < 10
 
 
+def test_only_groups_with_unfinished_invocations_are_open() -> None:
+    """Goal: a list of open calls tests no other group, also after a restart."""
+    tables = Tables()
+    index = InvocationIndex(tables, Lsn(0))
+    steps = (("a", Stage.PAUSED), ("b", Stage.PAUSED), ("a", Stage.COMPLETED))
+    for lsn, (handler, stage) in enumerate(steps, 1):
+        target = Target(TargetKind.SERVICE, "Greeter", handler)
+        record = InvocationRecord(stage, target, 1, lsn, 1, Retention())
+        mutation = write_invocation(raw_id(1, ord(handler)), record)
+        change = index.change([mutation], tables.get, Lsn(lsn))
+        tables.write([mutation, *change.mutations])
+        index.written(change)
+    for one in (index, InvocationIndex(tables, Lsn(len(steps)))):
+        assert [(key.handler, key.stage) for key in one.open_groups] == [("b", Stage.PAUSED)]
+
+
 def test_an_index_of_another_version_is_not_used(monkeypatch) -> None:
     """Goal: the store builds it anew. How: write with the version before, and open twice."""
     tables, version = Tables(), invocation_index.VERSION

@@ -30,14 +30,23 @@ SPAN_MS = 20_000
 LATE_MS_MAX = 10
 
 
-def fire(expiries: int, sleeps: int, slow_seconds: float = 0.0) -> list[tuple[Timer, int]]:
+def fire(
+    expiries: int,
+    sleeps: int,
+    slow_seconds: float = 0.0,
+    *,
+    partition: int = 0,
+    apply_s: float = 0.002,
+) -> list[tuple[Timer, int]]:
     """Each timer with the time of its proposal. Half are set while the service runs."""
     fired: list[tuple[Timer, int]] = []
 
     async def main(loop: SimLoop) -> None:
         rng, clock = Random(1), SimClock(loop)
         volume = SimVolume("node", rng)
-        store = await PartitionStore.open(SimDisk(volume, loop.boot("node")), PartitionId(0))
+        store = await PartitionStore.open(
+            SimDisk(volume, loop.boot("node")), PartitionId(partition)
+        )
         volume.slow_seconds = slow_seconds
         kinds = [TimerKind.FORGET] * expiries + [TimerKind.SLEEP] * sleeps
         first_ms = clock.unix_ms() + 1000
@@ -55,7 +64,7 @@ def fire(expiries: int, sleeps: int, slow_seconds: float = 0.0) -> list[tuple[Ti
         def propose(_: int, command) -> None:
             [key] = (getattr(command, name) for name in command.__struct_fields__)
             fired.append((by_key[key], clock.unix_ms()))
-            loop.call_later(0.002, apply, without_timer(key))
+            loop.call_later(apply_s, apply, without_timer(key))
 
         term = SimpleNamespace(is_full=False, propose=propose)
         service = TimerService(store, term, clock, None, Watch(False), BurstBudget().of_timers)
@@ -65,7 +74,7 @@ def fire(expiries: int, sleeps: int, slow_seconds: float = 0.0) -> list[tuple[Ti
             await asyncio.sleep((timer.at_ms - 300 - clock.unix_ms()) / 1000)
             apply(write_timer(timer))
             service.set(timer.at_ms, timer.kind)
-        await asyncio.sleep(SPAN_MS / 1000 + 3)
+        await asyncio.sleep(SPAN_MS / 1000 + 3 + apply_s * len(timers) / 50)
         running.cancel()
         assert Counter(timer for timer, _ in fired) == Counter(timers), "each fires once"
 
@@ -90,11 +99,18 @@ def test_expiries_share_appends(expiries: int, appends_max: int) -> None:
     assert len({at_ms for _, at_ms in fire(expiries, 0)}) <= appends_max
 
 
-def test_a_portion_reads_no_later_timers(monkeypatch) -> None:
-    """Goal: steady expiry costs few reads of each timer. How: count the decoded rows."""
+def test_partitions_expire_at_different_moments() -> None:
+    """Goal: they do not hold the loop together. How: compare the milliseconds of the second."""
+    moments = [{at_ms % 1000 // 50 for _, at_ms in fire(30, 0, partition=one)} for one in range(3)]
+    assert len(set.union(*moments)) == sum(map(len, moments)) == 3
+
+
+@pytest.mark.parametrize("apply_s", [0.002, 4], ids=["steady", "starved"])
+def test_a_portion_reads_few_other_timers(monkeypatch, apply_s: float) -> None:
+    """Goal: each timer is read a few times, however slowly it is applied. How: count the rows."""
     decode, keys = timer_table._timer, []
     monkeypatch.setattr(timer_table, "_timer", lambda *row: keys.append(row[0]) or decode(*row))
-    fire(1200, 0)
+    fire(1200, 0, apply_s=apply_s)
     assert len(keys) <= 1200 * 6
 
 
