@@ -1,20 +1,25 @@
-"""A job exists exactly if its Django transaction has committed, on SQLite and on PostgreSQL."""
+"""A job exists exactly if its Django transaction has committed, on SQLite, PostgreSQL and MySQL."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import shutil
+import subprocess
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import Random
 from subprocess import DEVNULL
+from tempfile import TemporaryDirectory
 
+import pymysql
 import pytest
 
 from tests.embedding.embedded_nodes import output_of, running
 from tests.manual.test_transactions_page import postgres as postgres
 from tests.ports import HOST, free_ports
+from tests.prerequisites import require
 from tests.process.node_processes import NodeProcess, end
 from tests.waiting import until, whole_lines
 
@@ -25,12 +30,37 @@ WITHIN_S = 900
 PROGRAMS = "-m", "tests.tasks.outbox.programs"
 
 
-@pytest.fixture(params=["sqlite", "postgresql"], autouse=True)
+@pytest.fixture
+def mysql(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """An empty server on a unix socket: MariaDB, or the program that `MYSQLD` names."""
+    if "MYSQLD" not in os.environ:
+        require("mariadbd")
+    program = os.environ.get("MYSQLD") or shutil.which("mariadbd") or "/usr/sbin/mariadbd"
+    with TemporaryDirectory() as directory:
+        socket = f"{directory}/socket"
+        command = [program, "--no-defaults", "--user=root", f"--datadir={directory}"]
+        if b"MariaDB" not in subprocess.check_output([program, "--version"]):
+            subprocess.run([*command, "--initialize-insecure"], check=True)
+            command.append("--mysqlx=0")
+        command += "--skip-grant-tables", "--skip-networking", f"--socket={socket}"
+        with subprocess.Popen(command) as server:
+            try:
+                asyncio.run(until(Path(socket).exists, WITHIN_S))
+                with pymysql.connect(unix_socket=socket, user="root") as connection:
+                    connection.cursor().execute("create database shop character set utf8mb4")
+                monkeypatch.setenv("MYSQL_UNIX_PORT", socket)
+                yield
+            finally:
+                server.kill()
+
+
+@pytest.fixture(params=["sqlite", "postgres", "mysql"], autouse=True)
 def database(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("OUTBOX_HOME", str(tmp_path))
     monkeypatch.delenv("PGHOST", raising=False)
-    if request.param == "postgresql":
-        request.getfixturevalue("postgres")
+    monkeypatch.delenv("MYSQL_UNIX_PORT", raising=False)
+    if request.param != "sqlite":
+        request.getfixturevalue(request.param)
 
 
 @pytest.fixture
@@ -69,6 +99,15 @@ async def test_the_cases() -> None:
     """Goal: each kind of transaction, failure and row. How: `outbox.cases` has a test for each."""
     flags = "--noconftest", "--tb=short", "-p", "no:cacheprovider"
     code, printed = await output_of("-m", "pytest", *flags, "tests/tasks/outbox/cases.py")
+    assert code == 0, printed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("database", ["postgres"], indirect=True)
+@pytest.mark.usefixtures("directory")
+async def test_tenants() -> None:
+    """Goal: a tenant's job is stored where workers look. How: `outbox.tenants` leaves a row."""
+    code, printed = await output_of("-m", "tests.tasks.outbox.tenants")
     assert code == 0, printed
 
 

@@ -18,11 +18,10 @@ from restate_node.runtime.asgi import TICKET, WHOLE_BODY, Receive, Scope
 from restate_node.runtime.memory_budget import Reservation
 from restate_node.types.cluster.access import CALLER_HEADER
 from restate_node.types.execution.invocations import Header
+from restate_node.types.execution.jobs import DELAY_MS_MAX, IDEMPOTENCY_KEY_BYTES_MAX
 from restate_node.types.execution.scopes import parse_limit_key
 from restate_node.types.texts.durations import parse_duration_ms
 
-IDEMPOTENCY_KEY_BYTES_MAX: Final = 16 * 1024
-DELAY_MS_MAX: Final = 5_000 * 366 * 24 * 60 * 60 * 1000
 BODY_TIMEOUT_S: Final = 60.0
 KNOWN_QUERIES_MAX: Final = 256
 KNOWN_QUERY_BYTES_MAX: Final = 256

@@ -47,6 +47,10 @@ ZONES_HEADER: Final = "job-time-zones"
 """The names of the time zones of the datetimes among the arguments."""
 DETAILS_HEADER: Final = "job-result-details"
 """Present if the caller can read a result that carries its changed fields and its time zones."""
+IDEMPOTENCY_KEY_BYTES_MAX: Final = 16 * 1024
+DELAY_MS_MAX: Final = 5_000 * 366 * 24 * 60 * 60 * 1000
+"""The ingress has these two limits for each call. The caller of a job checks them itself."""
+
 NAME_HEADER: Final = "job-name"
 """The name of the job in lists, if its handler runs several functions."""
 SCHEDULE_HEADER: Final = "x-restate-schedule"

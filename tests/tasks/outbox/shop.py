@@ -1,4 +1,4 @@
-"""A Django site without the backend, on SQLite or PostgreSQL, for the tests of the outbox.
+"""A Django site without the backend, on SQLite, PostgreSQL or MySQL, for the tests of the outbox.
 
 Importing this module sets Django up. `OUTBOX_HOME` is the site's directory.
 """
@@ -18,6 +18,13 @@ SQLITE = {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": {"timeout": 60}}
 DATABASES = {name: SQLITE | {"NAME": HOME / f"{name}.db"} for name in ("default", "other", "bare")}
 if "PGHOST" in os.environ:
     DATABASES["default"] = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres"}
+if "MYSQL_UNIX_PORT" in os.environ:
+    import pymysql
+
+    pymysql.install_as_MySQLdb()
+    MYSQL = {"ENGINE": "django.db.backends.mysql", "NAME": "shop", "USER": "root"}
+    DATABASES["default"] = MYSQL | {"HOST": os.environ["MYSQL_UNIX_PORT"]}
+DATABASES["replica"] = dict(DATABASES["default"])  # It shows the same rows, and takes writes.
 settings.configure(INSTALLED_APPS=["restate_node.tasks.django"], DATABASES=DATABASES)
 django.setup()
 
