@@ -125,6 +125,24 @@ async def test_refused_credentials_are_read_anew(
         ]
 
 
+async def test_each_request_survives_a_rotation(monkeypatch, tmp_path: Path) -> None:
+    """Goal: not only the first refused request gets the new key. How: four at once."""
+    file, valid = tmp_path / "credentials", ""
+
+    def answer(asked: Asked) -> web.Response:
+        if asked.key != valid:
+            return refusal(400, "ExpiredToken")
+        return web.Response(headers={"ETag": '"1"'})
+
+    async with aws(monkeypatch) as service, bucket(service) as objects:
+        monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(file))
+        service.answer = answer
+        for valid in ("first", "second"):
+            file.write_text(f"[default]\naws_access_key_id={valid}\naws_secret_access_key=s\n")
+            await asyncio.gather(*(objects.put(key, b"v", Unconditional()) for key in "abcd"))
+        assert [asked.key for asked in service.asked].count("second") == 4
+
+
 @pytest.mark.medium
 @limited
 async def test_the_key_behind_a_role_is_replaced(
