@@ -15,6 +15,9 @@ LONG_FILES: dict[str, str] = {
     "restate_node/roles/worker/snapshots/repository.py": (
         "publishing, downloading and pruning share the invariants of `latest.json`"
     ),
+    "restate_node/runtime/real/services/http2.py": (
+        "sending, receiving and closing share the streams of one connection"
+    ),
     "restate_node/types/wal.py": "the commands of the log are one union, with one set of tags",
 }
 """The files with one job that may exceed `FILE_LINES_MAX`: for each path, the reason."""

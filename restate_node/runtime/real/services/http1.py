@@ -25,6 +25,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from restate_node.runtime.real.services.send_buffer import Buffer, SendBuffer
 from restate_node.runtime.real.services.stream import (
+    CLOSED_WHILE_IDLE_S,
     Peer,
     PoolCallbacks,
     ServiceStream,
@@ -42,10 +43,6 @@ from restate_node.runtime.timeouts import Timeouts
 LAST_CHUNK: Final = b"0\r\n\r\n"
 FRAMING: Final = frozenset({"connection", "content-length", "host", "transfer-encoding"})
 """The headers about framing, which this module sets itself."""
-CLOSED_WHILE_IDLE_S: Final = 0.25
-"""A reused connection that closes within this time was closed before the request arrived. A service
-that closes later has seen the request.
-"""
 KEEP_ALIVE: Final = re.compile(r"timeout=([0-9]{1,9})")
 KEEP_ALIVE_MARGIN_S: Final = 1.0
 
