@@ -1,7 +1,7 @@
 """Tasks for the tests with real processes. Each writes to the file that it is given."""
 
 import asyncio
-import multiprocessing
+import multiprocessing.util
 import os
 import random
 import re
@@ -160,3 +160,14 @@ def fail_in_stop(file: Path) -> None:
     while not file.with_suffix(".stop").exists():
         time.sleep(0.05)
     raise OSError("the converter has ended")
+
+
+_kept: list[object] = []
+
+
+@jobs.task(time_limit_s=600)
+def keep_resources(file: Path, hangs: bool) -> None:
+    """Leave a semaphore and a directory to the end of the process, as pools do."""
+    _kept.append(lock := multiprocessing.get_context("spawn").Lock())
+    write(file, f"/dev/shm/sem.{lock._semlock.name[1:]}\n{multiprocessing.util.get_temp_dir()}")
+    time.sleep(999 * hangs)

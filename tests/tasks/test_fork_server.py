@@ -37,6 +37,19 @@ async def test_a_job_inherits_from_its_worker(directory: Path, tmp_path: Path, m
         await until(lambda: not is_alive(first.server))
 
 
+@pytest.mark.medium
+async def test_a_job_leaves_no_semaphore_or_directory(directory: Path, tmp_path: Path) -> None:
+    """Goal: they do not fill the machine. How: one job returns, and one is killed."""
+    (file := tmp_path / "paths").touch()
+    with restate_node.embedded(sample.jobs, directory):
+        hanging = sample.keep_resources.delay(file, hangs=True)
+        await until(lambda: len(whole_lines(file)) == 2)
+        assert all(map(os.path.exists, whole_lines(file)))
+        sample.keep_resources.delay(file, hangs=False).result(timeout_s=120)
+        assert hanging.cancel()
+        await until(lambda: not any(map(os.path.exists, whole_lines(file))))
+
+
 @pytest.mark.slow
 async def test_the_death_of_the_server_fails_no_job(directory: Path, tmp_path: Path) -> None:
     """Goal: a running job goes on and can be ended, and a waiting one gets another server. How:
