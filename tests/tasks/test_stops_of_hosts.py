@@ -30,7 +30,15 @@ async def mail():
         print("start", file=ledger, flush=True)
         while not pathlib.Path("go").exists():
             await asyncio.sleep(0.05)
-        print("end", file=ledger, flush=True)
+        print("closed" if is_closed else "end", file=ledger, flush=True)
+        if pathlib.Path("raise").exists():
+            raise KeyError("vat")
+
+@jobs.task
+async def flush():
+    pathlib.Path("flushed").touch()
+
+is_closed = False
 
 def block():
     return restate_node.embedded(jobs, "data", version="1")
@@ -38,9 +46,12 @@ def block():
 async def asgi(scope, receive, send):
     assert scope["type"] == "lifespan"
     await receive()
+    global is_closed
     async with block():
         await send({"type": "lifespan.startup.complete"})
         await receive()
+        is_closed = True
+        await (await flush.adelay()).aresult()
     await send({"type": "lifespan.shutdown.complete"})
 
 def started():
@@ -83,7 +94,8 @@ def home(directory: Path):
     directory.with_name("shop.py").write_text(SITE)
     directory.with_name("ledger").touch()
     with restate_node.embedded(None, directory):
-        restate_node.Tasks("Jobs").task(name="mail")(lambda: None).delay()
+        job = restate_node.Tasks("Jobs").task(name="mail")(lambda: None).delay()
+        directory.with_name("job").write_text(job.id)
         yield directory.parent
 
 
@@ -120,6 +132,22 @@ async def test_a_web_server_waits_for_its_job(home: Path, host: str) -> None:
         (home / "go").touch()
         await until(lambda: server.returncode is not None, END_S_MAX)
     assert whole_lines(home / "ledger") == ["start", "end"]
+    assert (home / "flushed").exists() == ("shop:asgi" in WAITING[host])
+
+
+@pytest.mark.medium
+@pytest.mark.slow_after(1)
+@pytest.mark.parametrize("host", [one for one in WAITING if "uwsgi" not in one and "." not in one])
+async def test_an_error_during_that_wait_is_the_jobs_own(home: Path, host: str) -> None:
+    """Goal: a job without retries does not run again. How: it raises while the stop waits."""
+    async with serving(home, WAITING[host]) as server:
+        server.terminate()
+        await server.stdout.readuntil(b"the stop waits up to")
+        (home / "raise").touch()
+        (home / "go").touch()
+        await until(lambda: server.returncode is not None, END_S_MAX)
+    job = restate_node.Tasks("Jobs").job((home / "job").read_text())
+    assert (await job.astatus(), whole_lines(home / "ledger")) == ("failed", ["start", "end"])
 
 
 @pytest.mark.slow

@@ -77,6 +77,7 @@ class EmbeddedNode:
         This includes invocations from earlier runs of the program. It also waits for delayed calls,
         sleeps and promises, so use `asyncio.timeout` to set a limit.
         """
+        self._link.note_wait()
         answer = await self._link.ask("GET", IDLE)
         SdkResponse(answer.status, answer.body).checked()
 

@@ -36,15 +36,16 @@ class WebServer:
     """Set at the exit of a program that has called `start()`. uWSGI shows its stop only so."""
 
     @classmethod
-    def find(cls) -> None:
-        """Remember the servers that run now. At the end of the program, they have left no trace."""
+    def find(cls) -> dict[str, Any]:
+        """The servers that run now. They are remembered, since none is left at a program's end."""
         package, server = interrupt_handler()
-        if package == "uvicorn":
-            cls._found[package] = server
+        found: dict[str, Any] = {package: server} if package == "uvicorn" else {}
         for frame, _ in traceback.walk_stack(inspect.currentframe()):
             module = str(frame.f_globals.get("__name__"))
             if (name := _LOCALS.get((module, frame.f_code.co_name))) is not None:
-                cls._found[module.partition(".")[0]] = frame.f_locals.get(name)
+                found[module.partition(".")[0]] = frame.f_locals.get(name)
+        cls._found |= found
+        return found
 
     @classmethod
     def request_wait_s(cls) -> float:
