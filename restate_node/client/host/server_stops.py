@@ -57,7 +57,8 @@ def join_stop(link: ReconnectingClient, servers: Mapping[str, Any], *, has_block
     server, wrap = _server_of(servers)
     if server is None or not link.process:
         return
-    if (stop := vars(server).get("_restate_node_stop")) is None:
+    stop: _Stop | None = getattr(server, "_restate_node_stop", None)
+    if stop is None:
         wrap(server, stop := _Stop())
         server._restate_node_stop = stop
     stop.links = {one: stop.links[one] for one in own_links() if one in stop.links}
