@@ -8,8 +8,8 @@ Planning, joining and encoding may take long, and some joins cannot be interrupt
 runs in another process (`query_process`), which the node ends if the client disconnects. A task
 exchanges messages with that process (`query_run`).
 
-These are limited: the number of queries at a time, the time and the rows of each query, the chunks
-that wait for a slow client, and the memory of all queries (`QueryResources`).
+These are limited: the number of queries at a time, the time and the rows between two chunks, the
+chunks that wait for a slow client, and the memory of all queries (`QueryResources`).
 """
 
 from __future__ import annotations

@@ -39,9 +39,9 @@ class QueryLimits(msgspec.Struct, frozen=True):
     wait_s: float = 10.0
     """How long a query waits for others to end."""
     deadline_s: float = 60.0
-    """The time for a query, from its start to the last chunk."""
+    """How long a query may go without progress: it gives no chunk, or its client takes none."""
     rows_max: int = 5_000_000
-    """The rows that one query may read from all its tables together."""
+    """The rows that one query may read from all its tables together, without giving a chunk."""
 
 
 class QueryRun:
@@ -60,6 +60,7 @@ class QueryRun:
         self._sending = asyncio.Lock()
         self._scans: dict[int, RowScan] = {}
         self._rows = 0
+        self._deadline: asyncio.Timeout | None = None
         self._unavailable: QueryError | None = None
         """Why rows could not be read. DataFusion's own error hides it."""
         self._error: QueryError | None = QueryFailed("the node has stopped the query: try again")
@@ -71,9 +72,14 @@ class QueryRun:
         """The next chunk, or None at the end. Raises QueryError."""
         chunk = await self._chunks.get()
         self._room.release()
+        self._postpone_deadline()
         if chunk is None and self._error is not None:
             raise self._error
         return chunk
+
+    def _postpone_deadline(self) -> None:
+        if self._deadline is not None and not self._deadline.expired():
+            self._deadline.reschedule(asyncio.get_running_loop().time() + self._limits.deadline_s)
 
     def end(self) -> None:
         """Mark the end of the chunks. Call it when the query's task has ended, or never began."""
@@ -82,15 +88,20 @@ class QueryRun:
     async def run(self, processes: QueryProcesses) -> None:
         """Run the query in one of these processes."""
         try:
-            async with asyncio.timeout(self._limits.deadline_s):
+            async with asyncio.timeout(self._limits.deadline_s) as self._deadline:
                 error = await self._run_in(processes)
             self._error = error and (self._unavailable or error)
         except TimeoutError:
-            self._error = QueryTooLarge(
-                f"the query took longer than {self._limits.deadline_s:.0f} s: narrow it with where"
+            limit = f"{self._limits.deadline_s:.0f} s"
+            self._error = (
+                QueryFailed(f"the client has read too little for {limit}: read the answer faster")
+                if self._room.locked()
+                else QueryTooLarge(f"the query took longer than {limit}: narrow it with where")
             )
         except OSError as error:
             self._error = QueryFailed(f"the process for the query cannot start: {error}")
+        finally:
+            self._deadline = None
 
     async def _run_in(self, processes: QueryProcesses) -> QueryError | None:
         process, done = await processes.take(), None
@@ -119,6 +130,9 @@ class QueryRun:
                     else:
                         await self._room.acquire()
                         self._chunks.put_nowait(message)
+                        self._postpone_deadline()
+                        if self._unavailable is None:
+                            self._rows = 0
                 done = message
             except ProcessEnded as ended:
                 done = ended

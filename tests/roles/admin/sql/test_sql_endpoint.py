@@ -7,11 +7,17 @@ import json
 import sys
 from typing import Any
 
+import pyarrow as pa
 import pytest
 from starlette.applications import Starlette
 from starlette.routing import Route
 
-from restate_node.roles.admin.sql.endpoint import HELD_BYTES_MAX, QUERY_BYTES_MAX, query_endpoint
+from restate_node.roles.admin.sql.endpoint import (
+    HELD_BYTES_MAX,
+    QUERY_BYTES_MAX,
+    _all,
+    query_endpoint,
+)
 from restate_node.roles.admin.sql.engine import QueryEngine
 from restate_node.roles.admin.sql.errors import HOW_TO_INSTALL_SQL
 from restate_node.roles.admin.sql.query_service import QueryService
@@ -178,3 +184,16 @@ async def test_an_error_after_the_first_rows(form: ResultFormat) -> None:
     else:
         with pytest.raises(ResponseAborted, match="no leader"):
             await asked(HELD_BYTES_MAX)
+
+
+async def test_a_cut_arrow_stream_cannot_be_read() -> None:
+    """Goal: a file that `curl` has saved does not look complete. How: read what was sent."""
+    source, sent = Portions([STATE.row({"key": "k"})], failure="no leader"), b""
+    chunks = engine_of(source).query("select key from state", ResultFormat.ARROW)
+    with pytest.raises(ResponseAborted):
+        async for chunk in _all(b"", chunks, ResultFormat.ARROW):
+            sent += chunk
+    reader = pa.ipc.open_stream(sent)
+    assert reader.read_next_batch().num_rows == 1
+    with pytest.raises((pa.ArrowInvalid, OSError)):
+        reader.read_next_batch()

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
 
+from restate_node.roles.admin.sql import query_run
 from restate_node.roles.admin.sql.errors import QueryFailed, QueryRefused, TooManyQueries
 from restate_node.roles.admin.sql.result_types import ResultFormat
 from restate_node.roles.admin.sql.sources import Restriction, RowScan
@@ -269,6 +270,32 @@ async def test_a_client_that_takes_nothing_keeps_no_place() -> None:
     other = engine_of(CapturedRows(), memory, wait_s=30)
     assert await rows_of(other, "select 1 as one") == [{"one": 1}]
     await chunks.aclose()
+
+
+LONG_ANSWER = "select repeat('x', 100) from generate_series(1, 100000)"
+
+
+@pytest.mark.parametrize("pause_s", [59, 61])
+async def test_only_a_client_that_has_stalled_is_cut_off(monkeypatch, pause_s: int) -> None:
+    """Goal: the time of a slow client does not count. How: the clock jumps after each chunk."""
+    loop, skipped_s = asyncio.get_running_loop(), 0
+    monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + skipped_s)
+    monkeypatch.setattr(query_run, "CHUNKS_MAX", 1)
+    engine, body = engine_of(CapturedRows(), deadline_s=6000), b""
+    with pytest.raises(QueryFailed) if pause_s > 60 else nullcontext():
+        async for chunk in engine.query(LONG_ANSWER, ResultFormat.JSON):
+            body += chunk
+            skipped_s += pause_s * 100
+            for _ in range(3):  # The timer runs, and the query's task sees that.
+                await asyncio.sleep(0)
+    assert body.endswith(b"]}") == (pause_s < 60)
+
+
+async def test_an_export_may_read_any_number_of_rows() -> None:
+    """Goal: only rows without an answer count. How: 200,000 rows, with a limit of half of that."""
+    portions = [[STATE.row({"key": "k"})] * 5000] * 40
+    engine = engine_of(Portions(*portions), rows_max=100_000)
+    assert len(await rows_of(engine, "select key from state")) == 200_000
 
 
 async def test_the_loop_is_free_while_a_query_computes() -> None:
