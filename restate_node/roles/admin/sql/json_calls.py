@@ -55,7 +55,9 @@ _FROM_SCALAR: Final = frozenset({"json_from_scalar", "scalar_to_json"})
 _TO_TEXT: Final = "json_union_to_text"
 _CASTS: Final = {
     **dict.fromkeys(["bool", "boolean"], "json_get_bool"),
-    **dict.fromkeys(["int", "integer", "bigint", "int4", "int8"], "json_get_int"),
+    **dict.fromkeys(
+        ["smallint", "int", "integer", "bigint", "int2", "int4", "int8"], "json_get_int"
+    ),
     **dict.fromkeys(
         ["float", "float4", "float8", "double", "real", "decimal", "numeric"], "json_get_float"
     ),
@@ -77,6 +79,8 @@ class JsonFunction:
     """For each step of the path: is it the index of an array, and not a key?"""
     operation: str | None = None
     """The source text, if it was written with operators."""
+    is_cast: bool = False
+    """Whether it is a cast `json_get`, which also converts between numbers, and to text."""
 
 
 @dataclass(slots=True)
@@ -86,6 +90,8 @@ class JsonQuery:
     sql: str
     functions: dict[str, JsonFunction] = field(default_factory=dict[str, JsonFunction])
     """The functions, by their names in the query."""
+    unions: frozenset[str] = frozenset()
+    """The names that the query may give to values of `json_get`."""
 
     def title(self, text: str) -> str:
         """Restore the original JSON operators and function names in a column name or message."""
@@ -110,6 +116,7 @@ class _JsonCall(SyntaxNode):
     function: str = ""
     document: str = ""
     path: tuple[str, ...] = ()
+    is_cast: bool = False
     operation: str | None = None
 
 
@@ -120,14 +127,14 @@ def json_query(sql: str) -> JsonQuery:
         return JsonQuery(sql)  # without JSON, or DataFusion will say what is wrong with it
     rewriter = _Rewriter()
     rewriter.rewrite(nodes)
-    return JsonQuery(joined(nodes), rewriter.functions)
+    return JsonQuery(joined(nodes), rewriter.functions, frozenset(rewriter.unions))
 
 
 class _Rewriter:
     def __init__(self) -> None:
         self.functions: dict[str, JsonFunction] = {}
         self._names: dict[JsonFunction, str] = {}
-        self._unions: set[str] = set()
+        self.unions: set[str] = set()
         """The names given to values of `json_get`, which are not text when an outer query reads
         them."""
 
@@ -144,7 +151,8 @@ class _Rewriter:
         self._casts(nodes)
         for at in range(len(nodes) - 2):
             if _only_call(nodes[at : at + 1]) is not None:
-                self._unions.add(nodes[at + (2 if nodes[at + 1].word == "as" else 1)].text)
+                name = nodes[at + (2 if nodes[at + 1].word == "as" else 1)]
+                self.unions.update([name.text] if name.is_name else [])
 
     def _calls(self, nodes: list[SyntaxNode]) -> None:
         for at in range(len(nodes) - 2, -1, -1):
@@ -192,7 +200,7 @@ class _Rewriter:
         """
         call = _only_call(nodes[at : at + 1])
         if call is not None and kind in _CASTS:
-            call.function = _CASTS[kind]
+            call.function, call.is_cast = _CASTS[kind], True
             nodes[at] = self._written(call, nodes[at].before)
 
     def _call(self, name: str, document: Sequence[SyntaxNode], path: tuple[str, ...]) -> _JsonCall:
@@ -206,14 +214,14 @@ class _Rewriter:
             raise QueryRefused(
                 f"Error during planning: The '{name}' function requires {least} or more arguments."
             )
-        if _shown(document) in self._unions:
+        if _shown(document) in self.unions:
             self.functions[_TO_TEXT] = JsonFunction(_TO_TEXT, ())
             text = f"{_TO_TEXT}({text})"
         return _JsonCall("", function=name, document=text, path=path)
 
     def _written(self, call: _JsonCall, before: str) -> _JsonCall:
         indexes = tuple(bool(_INDEX.fullmatch(step)) for step in call.path)
-        wanted = JsonFunction(call.function, indexes, call.operation)
+        wanted = JsonFunction(call.function, indexes, call.operation, call.is_cast)
         name = self._names.get(wanted)
         if name is None:
             if len(self.functions) >= OPERATIONS_MAX:
