@@ -49,7 +49,8 @@ class _Stop:
 
     async def wait(self, *, only_blocks: bool = False) -> None:
         with self.running(), interruptible():
-            await asyncio.gather(*map(asyncio.wrap_future, self.begin(only_blocks=only_blocks)))
+            leaves = map(asyncio.wrap_future, self.begin(only_blocks=only_blocks))
+            await asyncio.gather(*leaves, return_exceptions=True)  # The lifespan must still end.
 
 
 def join_stop(link: ReconnectingClient, servers: Mapping[str, Any], *, has_block: bool) -> None:
