@@ -6,8 +6,8 @@
     extract(hour from b - a)        DataFusion counts all hours, and drops fractions of seconds
     price::float                    DataFusion's float has 32 bits
 
-Tokens show no types, so each rewrite is right for every type that it can be planned with. If it
-cannot be planned, `session` keeps the query as it was. `planning.traps` refuses what is left.
+Tokens show no types, so each rewrite is right for every type that it can be planned with.
+`planning.traps` refuses what is left.
 """
 
 from __future__ import annotations
@@ -164,11 +164,11 @@ def _comparisons(nodes: Sequence[SyntaxNode]) -> Iterator[list[Sequence[SyntaxNo
         before = at - (nodes[at - 1].word == "not")
         left, end = nodes[left_operand(nodes, before) : before], right_operand(nodes, at + 1)
         right = nodes[at + 1 : end]
-        if node.word == "in":
-            yield [left, *_items(nodes[at + 1].parts or ())]
-        elif node.word != "between":
+        if node.text in _COMPARISONS:
             yield [left, right]
-        elif nodes[end].word == "and":
+        elif node.word == "in" and nodes[at + 1].text == "(":
+            yield [left, *_items(nodes[at + 1].parts or ())]
+        elif node.word == "between" and nodes[end].word == "and":
             yield [left, right, nodes[end + 1 : right_operand(nodes, end + 1)]]
 
 

@@ -54,8 +54,13 @@ def test_the_right_rows(rest: str, numbers: list[int]) -> None:
         ("select j->'p' as p from t where n < 4 order by p desc", [20.0, 19.5, 10, 9.99]),
         ("select p from (select j->'p' p from t) where p between 0 and 10", [9.99, 10]),
         ("select p::bigint as p from (select (j->'p')::float p from t) order by p limit 1", [-2]),
+        ("select distinct j->'p' as p from t where n < 4 order by p", [9.99, 10, 19.5, 20.0]),
         ("select count(*) filter (where d > interval '1 day') from t", [4]),
         ("select count(*) from t where n < 3 group by j->'f' order by j->'f'", [1, 2]),
+        (
+            "select max(extract(hour from d)) as p from (select d, j->'p' as p from t) order by p",
+            [1],
+        ),
         ("select interval '25 hours' > interval '1 day'", [True]),
         ("select interval '1 day'", ["1 days"]),
     ],
