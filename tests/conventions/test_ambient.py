@@ -119,6 +119,7 @@ BESIDE_THE_LOOP_EXCEPTIONS = {
     "restate_node/client/steps/attempt.py": "a handler may bring its own executor",
     "restate_node/client/host/loop_thread.py": "an application without a loop gets one",
     "restate_node/client/host/graceful_shutdown.py": "only the main thread can handle signals",
+    "restate_node/client/host/server_stops.py": "a server waits for the loop of another thread",
     "restate_node/client/api/worker_cli.py": "a step in a thread must not hold up its end",
     "restate_node/client/connection/socket_pipe.py": "pings go on while the loop is blocked",
     "restate_node/client/host/web_servers.py": "only the main thread can handle signals",

@@ -26,6 +26,7 @@ FROZEN = {
     "reaper": "fork",
     "reaper_client": "start_helper",
     "recycling": "limit_max_requests max_requests",
+    "server_stops": "run shutdown shutdown wait_for_shutdown",
     "temporary_worker": "_initializing fork signal signal signal signal",
     "web_servers": "atexit post_fork_hook signal wsgi",
     "witness": "fork signal",

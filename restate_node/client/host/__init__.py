@@ -20,6 +20,8 @@ Patches:
     recycling           gunicorn's `max_requests`: a worker that waits for a step serves no pages
     web_servers         gunicorn's `wsgi` and uWSGI's `post_fork_hook`: workers link after the fork.
                         uWSGI's `atexit`: its gevent loop skips Python's exit hooks
+    server_stops        uvicorn's `shutdown`, Hypercorn's lifespan and the `run` of gunicorn's
+                        worker: jobs end before the application does, so their errors are their own
     temporary_worker    the master's open imports, in its fork: they never end there
     loop_thread         greenlet's trace: under gevent, Django must not see our loop as running
 

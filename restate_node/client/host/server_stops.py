@@ -16,6 +16,7 @@ import traceback
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from restate_node.client.connection.reconnecting_client import ReconnectingClient
 from restate_node.client.host.graceful_shutdown import interruptible, own_links
@@ -53,15 +54,17 @@ class _Stop:
             await asyncio.gather(*leaves, return_exceptions=True)  # The lifespan must still end.
 
 
+_stops: Final = WeakKeyDictionary[object, _Stop]()
+
+
 def join_stop(link: ReconnectingClient, servers: Mapping[str, Any], *, has_block: bool) -> None:
     """Let the server that runs the caller wait for the link's steps, if it can."""
     server, wrap = _server_of(servers)
     if server is None or not link.process:
         return
-    stop: _Stop | None = getattr(server, "_restate_node_stop", None)
-    if stop is None:
-        wrap(server, stop := _Stop())
-        server._restate_node_stop = stop
+    if server not in _stops:
+        wrap(server, _stops.setdefault(server, _Stop()))
+    stop = _stops[server]
     stop.links = {one: stop.links[one] for one in own_links() if one in stop.links}
     stop.links[link], link.will_server_wait = has_block, True
 

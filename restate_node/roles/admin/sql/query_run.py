@@ -128,11 +128,7 @@ class QueryRun:
                     if isinstance(message, RowsWanted):
                         supplying[message.scan] = group.create_task(self._supply(process, message))
                     else:
-                        await self._room.acquire()
-                        self._chunks.put_nowait(message)
-                        self._postpone_deadline()
-                        if self._unavailable is None:
-                            self._rows = 0
+                        await self._pass_on(message)
                 done = message
             except ProcessEnded as ended:
                 done = ended
@@ -140,6 +136,13 @@ class QueryRun:
                 for task in supplying.values():
                     task.cancel()
         return done
+
+    async def _pass_on(self, chunk: bytes) -> None:
+        """Queue a chunk for the client. That is progress, so the limits count from here."""
+        await self._room.acquire()
+        self._chunks.put_nowait(chunk)
+        self._postpone_deadline()
+        self._rows = 0
 
     async def _supply(self, process: Coprocess, wanted: RowsWanted) -> None:
         rows: list[list[Any]] | Exception | None

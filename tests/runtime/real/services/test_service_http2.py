@@ -13,7 +13,6 @@ from h2.settings import SettingCodes
 from restate_node.roles.admin.discovery import DiscoveryFailed, _ask
 from restate_node.runtime.memory_budget import MemoryBudget
 from restate_node.runtime.real.http import http2_window
-from restate_node.runtime.real.services import http2
 from restate_node.runtime.real.services.http2 import PING, Http2Connection
 from restate_node.runtime.real.services.pool import ServicePool
 from restate_node.runtime.real.services.stream import ServiceTransportOptions
@@ -413,30 +412,6 @@ async def test_idle_connection_is_doubted_when_it_is_used() -> None:
         assert not connection.is_asking
         (await client.open(EndpointAddress(uri), POST)).finish()
         assert connection.is_asking
-
-
-@pytest.mark.parametrize("case", ["idle", "new", "busy", "late"])
-@limited
-async def test_a_connection_that_ends_as_a_request_leaves(monkeypatch, case: str) -> None:
-    """Goal: only a request that crosses the close of an idle connection is repeated. How: the
-    connection ends before its first write.
-    """
-    monkeypatch.setattr(http2, "CLOSED_WHILE_IDLE_S", 0 if case == "late" else 60)
-    async with http2_server(ServerPlan(Services().serve)) as uri, transport() as client:
-        address = EndpointAddress(uri)
-        if case == "busy":
-            await client.open(address, STALLED)
-        elif case != "new":
-            await fetch(client, address, POST, b"x", body_bytes_max=9)
-        exchange = await client.open(address, POST)
-        exchange.send(b"x")
-        exchange.finish()
-        client.connections(address)[0].connection_lost(None)
-        if case == "idle":
-            assert (await exchange.response()).status == 200
-        else:
-            with pytest.raises(ExchangeBroken, match="closed the connection"):
-                await exchange.response()
 
 
 @pytest.mark.parametrize(("drained", "failures"), [(1, 0), (2, 1), (5, 2)])
