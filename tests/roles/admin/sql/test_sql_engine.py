@@ -275,20 +275,20 @@ async def test_a_client_that_takes_nothing_keeps_no_place() -> None:
 LONG_ANSWER = "select repeat('x', 100) from generate_series(1, 100000)"
 
 
-@pytest.mark.parametrize("pause_s", [59, 61])
+@pytest.mark.parametrize("pause_s", [2000, 7000])
 async def test_only_a_client_that_has_stalled_is_cut_off(monkeypatch, pause_s: int) -> None:
     """Goal: the time of a slow client does not count. How: the clock jumps after each chunk."""
     loop, skipped_s = asyncio.get_running_loop(), 0
     monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + skipped_s)
     monkeypatch.setattr(query_run, "CHUNKS_MAX", 1)
     engine, body = engine_of(CapturedRows(), deadline_s=6000), b""
-    with pytest.raises(QueryFailed) if pause_s > 60 else nullcontext():
+    with pytest.raises(QueryFailed) if pause_s > 6000 else nullcontext():
         async for chunk in engine.query(LONG_ANSWER, ResultFormat.JSON):
             body += chunk
-            skipped_s += pause_s * 100
-            for _ in range(3):  # The timer runs, and the query's task sees that.
-                await asyncio.sleep(0)
-    assert body.endswith(b"]}") == (pause_s < 60)
+            for _ in range(2):  # In the first pause, the query may still give its next chunk.
+                skipped_s += pause_s
+                await asyncio.sleep(0.001)
+    assert body.endswith(b"]}") == (pause_s < 6000)
 
 
 async def test_an_export_may_read_any_number_of_rows() -> None:
