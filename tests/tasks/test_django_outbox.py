@@ -98,8 +98,9 @@ async def is_outbox_empty() -> bool:
 async def test_the_cases() -> None:
     """Goal: each kind of transaction, failure and row. How: `outbox.cases` has a test for each."""
     flags = "--noconftest", "--tb=short", "-p", "no:cacheprovider"
-    code, printed = await output_of("-m", "pytest", *flags, "tests/tasks/outbox/cases.py")
-    assert code == 0, printed
+    async with running("-m", "pytest", *flags, "tests/tasks/outbox/cases.py") as process:
+        printed, _ = await asyncio.wait_for(process.communicate(), WITHIN_S)
+    assert process.returncode == 0, printed.decode()
 
 
 @pytest.mark.slow
