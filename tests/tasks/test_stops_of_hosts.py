@@ -54,6 +54,24 @@ async def asgi(scope, receive, send):
         await (await flush.adelay()).aresult()
     await send({"type": "lifespan.shutdown.complete"})
 
+async def with_caller(scope, receive, send):
+    async def call():
+        while not pathlib.Path("call").exists():
+            await asyncio.sleep(0.05)
+        job = await flush.adelay()
+        pathlib.Path("go").touch()
+        await job.aresult()
+
+    await receive()
+    async with block():
+        caller = asyncio.create_task(call())
+        await send({"type": "lifespan.startup.complete"})
+        await receive()
+        if pathlib.Path("call").read_text() == "cancelled":
+            caller.cancel()
+        await asyncio.gather(caller, asyncio.sleep(0.5), return_exceptions=True)
+    await send({"type": "lifespan.shutdown.complete"})
+
 def started():
     block().start()
     return lambda *_: 1 / 0
@@ -148,6 +166,21 @@ async def test_an_error_during_that_wait_is_the_jobs_own(home: Path, host: str) 
         await until(lambda: server.returncode is not None, END_S_MAX)
     job = restate_node.Tasks("Jobs").job((home / "job").read_text())
     assert (await job.astatus(), whole_lines(home / "ledger")) == ("failed", ["start", "end"])
+
+
+@pytest.mark.medium
+@pytest.mark.slow_after(1)
+@pytest.mark.parametrize("ending", ["cancelled", "awaited"])
+async def test_a_background_task_that_waits_for_a_job(home: Path, ending: str) -> None:
+    """Goal: no job begins while the lifespan ends, unless the lifespan needs it. How: a task of the
+    lifespan waits for a job that it has sent during the stop.
+    """
+    async with serving(home, (*UVICORN, "shop:with_caller")) as server:
+        server.terminate()
+        await server.stdout.readuntil(b"the stop waits up to")
+        (home / "call").write_text(ending)
+        await until(lambda: server.returncode is not None, END_S_MAX)
+    assert (home / "flushed").exists() == (ending == "awaited")
 
 
 @pytest.mark.slow
