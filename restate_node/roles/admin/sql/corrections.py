@@ -208,9 +208,11 @@ def _kind_of_term(term: SyntaxNode) -> _Kind | None:
 
 
 def _sort_keys(nodes: Sequence[SyntaxNode]) -> Iterator[SyntaxNode]:
-    """The keys after `order by` that are one term each."""
+    """The keys after `order by` that are one term each. Those of `distinct on` must match them."""
     is_sorted = False
     for before, node, after in zip(nodes, nodes[1:], nodes[2:], strict=False):
+        if (before.word, node.word) == ("distinct", "on") and "order" in (n.word for n in nodes):
+            yield from (item[0] for item in _items(after.parts or ()) if len(item) == 1)
         is_sorted |= (before.word, node.word) == ("order", "by")
         if is_sorted and before.word in {"by", ","} and after.word in _AFTER_SORT_KEY:
             yield node

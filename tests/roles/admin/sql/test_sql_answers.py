@@ -65,6 +65,7 @@ def test_the_right_rows(rest: str, numbers: list[int]) -> None:
         ("select distinct on (j->>'f') n from t where n < 6 order by j->>'f', j->'p'", [5, 0]),
         ("select to_char(d, 'ISO8601') from t where n = 1", ["PT2.506S"]),
         ("select to_char(d, 'pretty') from t where n = 1", ["0 days 0 hours 0 mins 2.506 secs"]),
+        ("select distinct on (j->'f') n from t where n < 6 order by j->'f', a desc", [5, 4]),
         ("select interval '25 hours' > interval '1 day'", [True]),
         ("select interval '1 day'", ["1 days"]),
     ],
