@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from restate_node.types.execution.journal import MessageType
+from restate_node.types.execution.journal import Entry, MessageType, is_notification
 from restate_node.types.execution.large_values import (
     INLINE_BYTES_MAX,
     MARK,
@@ -153,9 +153,8 @@ class ValueSplitter:
         start, content, end = span
         if end > length or end - content <= INLINE_BYTES_MAX or MARK in beginning[:start]:
             return None
-        field = reference = self._new_reference()
-        for number in reversed(path):
-            field = tag_of(number) + varint(len(field)) + field
+        reference = self._new_reference()
+        field = _field_with(reference, path)
         del self._pending[: HEADER_BYTES + content]
         self._passing_bytes = length - end
         header = encode_head(kind, start + len(field) + length - end, flags)
@@ -178,6 +177,31 @@ class ValueSplitter:
         taken = bytes(memoryview(self._pending)[:bytes_max])
         del self._pending[:bytes_max]
         return taken
+
+
+def split_entry(entry: Entry, reference: Reference) -> tuple[Entry, bytes] | None:
+    """A whole journal entry with the reference in place of its large value, and that value.
+
+    None if the entry has no large value.
+    """
+    payload, path = entry.payload, _PATHS.get(entry.kind)
+    if entry.kind == MessageType.INPUT_COMMAND:
+        path = (pb.InputCommandMessage.VALUE_FIELD_NUMBER, _CONTENT)
+    elif is_notification(entry.kind):
+        path = (pb.NotificationTemplate.VALUE_FIELD_NUMBER, _CONTENT)
+    if path is None or (span := _span_of_value(payload, path)) is None:
+        return None
+    start, content, end = span
+    if end - content <= INLINE_BYTES_MAX or MARK in payload[:start]:
+        return None
+    shorter = payload[:start] + _field_with(reference, path) + payload[end:]
+    return Entry(entry.kind, shorter), payload[content:end]
+
+
+def _field_with(field: bytes, path: tuple[int, ...]) -> bytes:
+    for number in reversed(path):
+        field = tag_of(number) + varint(len(field)) + field
+    return field
 
 
 def _span_of_value(beginning: bytes, path: tuple[int, ...]) -> tuple[int, int, int] | None:

@@ -13,6 +13,7 @@ noun turns answers into rows and is tested without a server.
 from __future__ import annotations
 
 import inspect
+from keyword import iskeyword
 from typing import Annotated, Final
 
 import typer
@@ -45,6 +46,7 @@ SECTIONS: Final = {
     "Data and recovery": {
         "backup": "The continuous backup of the cluster",
         "restore": "Turn new nodes into the cluster of a backup",
+        "import": "Take over the state and the invocations of Restate's server",
         "hold": "Stop all handlers and timers, until `release`",
         "release": "Let a cluster on hold run handlers again",
         "snapshots": "Snapshots of partitions",
@@ -68,9 +70,14 @@ NOUNS: Final = {name: line for nouns in SECTIONS.values() for name, line in noun
 ALIASES: Final = {"ms": "metadata-server"}
 
 
+def module_of(noun: str) -> str:
+    """The module with a noun's commands. No module can have the name of a keyword."""
+    return f"restate_node.tools.ctl.commands.{noun.replace('-', '_')}{'_' * iskeyword(noun)}"
+
+
 def build_app() -> typer.Typer:
     """Build the Typer application of `restatectl`. Command groups are loaded on demand."""
-    modules = {name: f"restate_node.tools.ctl.commands.{name.replace('-', '_')}" for name in NOUNS}
+    modules = {name: module_of(name) for name in NOUNS}
     app = typer.Typer(
         cls=prefix_group(ALIASES, modules, sections=SECTIONS),
         help=(

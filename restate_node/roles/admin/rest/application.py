@@ -8,6 +8,7 @@
     /invocations …                                   rest.invocations, rest.invocation_listing
     /invocations/{id}/retry                          rest.retries
     /internal/batches …                              rest.batch_routes
+    /internal/import …                               rest.imports
     /schedules …                                     rest.schedules
     /workers …                                       rest.workers
     /limits/rules /vqueues …                         rest.limits
@@ -52,6 +53,7 @@ from restate_node.roles.admin.rest.cluster import (
 )
 from restate_node.roles.admin.rest.csrf import OriginPolicy
 from restate_node.roles.admin.rest.deployments import DeploymentRoutes
+from restate_node.roles.admin.rest.imports import ImportRoutes
 from restate_node.roles.admin.rest.invocation_listing import InvocationListRoute
 from restate_node.roles.admin.rest.invocations import InvocationRoutes
 from restate_node.roles.admin.rest.json_bodies import (
@@ -103,6 +105,7 @@ class AdminContext:
     batches: BatchRoutes | None = None
     retries: RetryRoutes | None = None
     workers: WorkerRoutes | None = None
+    imports: ImportRoutes | None = None
     no_room: Callable[[], str | None] = lambda: None
     """Why this node takes no new work; None while it does."""
 
@@ -180,6 +183,7 @@ def _pages(sources: AdminContext) -> list[AdminRoute]:
         *(sources.batches.paths() if sources.batches else ()),
         *(schedules.paths() if schedules else ()),
         *(paths_of(sources.workers) if sources.workers else ()),
+        *(sources.imports.paths() if sources.imports else ()),
         *paths_of(LimitHandlers(sources.flow, sources.registry)),
         *PreviewRoutes(sources.registry.watch, sources.services).paths(),
         AdminRoute(

@@ -119,7 +119,7 @@ async def check(
         skip=tuple(skip or ()),
     )
     wanted = replace(wanted, **{field: url})
-    result = await _all_pages(session, "POST /deployments/check", wanted, "Checking")
+    result = await all_pages(session, "POST /deployments/check", wanted, "Checking")
     lines = check_lines(result, with_completed=completed > 0)
     fails = any(not (accept_unproven and group.misfit.doubt) for group in result.misfits)
     document = {"fit": result.fit, "completed_fit": result.completed_fit, **_not_fitting(result)}
@@ -149,7 +149,7 @@ async def move(
     """
     route = path_of("POST /deployments/{}/move", await _id_of(session, old))
     wanted = MoveInvocations(to, tuple(skip or ()), None, accept_unproven)
-    result = await _all_pages(session, route, wanted, "Moving")
+    result = await all_pages(session, route, wanted, "Moving")
     document = {"moved": result.fit, **_not_fitting(result)}
     return Report(document, tuple(move_lines(result, old)), exit_code=int(staying(result) > 0))
 
@@ -196,9 +196,10 @@ async def _id_of(session: Session, deployment: str) -> str:
     raise CtlError(f"there is no deployment {deployment!r}: see `restatectl deployments list`")
 
 
-async def _all_pages(
+async def all_pages(
     session: Session, route: str, wanted: CheckDeployment | MoveInvocations, title: str
 ) -> CheckPage:
+    """Request each page of a check or a move, and add them up. Raises CtlError."""
     report, bar, after, others = CheckReport(), ProgressBar(), None, 0
     try:
         while True:

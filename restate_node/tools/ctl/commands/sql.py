@@ -51,7 +51,7 @@ async def sql(
     JSON:
       [{column: value, …}]: an object per row, without columns that are null
     """
-    try:  # No other command needs pyarrow.
+    try:  # Few commands need pyarrow.
         from restate_node.tools.ctl.output.sql_rows import ResultSet, read_answer
     except ModuleNotFoundError:
         raise CtlError(

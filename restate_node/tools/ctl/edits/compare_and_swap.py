@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from restate_node.protocol.importing.admission import ImportProgress
 from restate_node.tools.ctl.client.connection import ClusterClient
 from restate_node.tools.ctl.client.failures import CallsFailed
 from restate_node.tools.ctl.errors import CtlError
@@ -24,6 +25,7 @@ from restate_node.types.nodes import NodesConfiguration
 from restate_node.types.partitions import EpochMetadata, PartitionTable
 from restate_node.wire.logs import decode_logs, encode_logs
 from restate_node.wire.metadata_keys import (
+    IMPORT_KEY,
     LOGS_KEY,
     NODES_CONFIGURATION_KEY,
     PARTITION_TABLE_KEY,
@@ -39,7 +41,7 @@ from restate_node.wire.partitions import (
 from restate_node.wire.pb import metadata_pb2
 from restate_node.wire.pb.metadata_proxy_svc_pb2 import GetRequest, PutRequest
 from restate_node.wire.pb.methods import MetadataProxySvc
-from restate_node.wire.storage_codec import CodecError, decode_version
+from restate_node.wire.storage_codec import CodecError, decode_shape, decode_version, encode_shape
 
 EDIT_ATTEMPTS_MAX = 10
 PAUSE_MS = 100
@@ -65,6 +67,9 @@ NODES: StoredObject[NodesConfiguration] = StoredObject(
 LOGS: StoredObject[Logs] = StoredObject(LOGS_KEY, decode_logs, encode_logs)
 PARTITION_TABLE: StoredObject[PartitionTable] = StoredObject(
     PARTITION_TABLE_KEY, decode_partition_table, encode_partition_table
+)
+IMPORT: StoredObject[ImportProgress] = StoredObject(
+    IMPORT_KEY, lambda blob: decode_shape(blob, ImportProgress), encode_shape
 )
 
 

@@ -11,9 +11,10 @@ from typing import Final
 
 from google.protobuf.empty_pb2 import Empty
 
+from restate_node.protocol.importing.admission import release_refusal
 from restate_node.tools.ctl.client.connection import ClusterClient
 from restate_node.tools.ctl.command import Session
-from restate_node.tools.ctl.edits.compare_and_swap import NODES, edit
+from restate_node.tools.ctl.edits.compare_and_swap import IMPORT, NODES, edit, read
 from restate_node.tools.ctl.errors import CtlError
 from restate_node.tools.ctl.output.render import Json, Report
 from restate_node.tools.ctl.output.times import iso8601
@@ -37,12 +38,15 @@ _TEXTS: Final = {
 async def set_hold(session: Session, *, is_held: bool) -> Report:
     """Put the cluster on hold, or release it. Safe to repeat. Raises CtlError."""
     nodes = await session.cluster.nodes_configuration()
+    progress = None if is_held else await read(session.cluster, IMPORT)
 
     def change(present: NodesConfiguration | None) -> NodesConfiguration | None:
         nonlocal nodes
         nodes = present or nodes
         if is_held == (nodes.held_since_ms is not None):
             return None
+        if refusal := release_refusal(progress, nodes.held_since_ms):
+            raise CtlError(refusal)
         nodes = nodes.held(session.times.now_ms if is_held else None)
         return nodes
 

@@ -86,3 +86,32 @@ class ProgressBar:
             sys.stderr.write(_ERASE)
             sys.stderr.flush()
             self._drawn = ""
+
+
+class Meter:
+    """Shows how many items a long step has done. A short step shows nothing. Use it in `with`."""
+
+    def __init__(self, label: str, total: int | None = None) -> None:
+        self._label = label
+        self._total = total
+        self._done = 0
+        self._bar = ProgressBar()
+        self._is_terminal = sys.stderr.isatty()
+        self._shown_s = monotonic()
+
+    def __enter__(self) -> Meter:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._bar.clear()
+
+    def add(self, count: int) -> None:
+        self._done += count
+        if monotonic() - self._shown_s < (1 if self._is_terminal else QUIET_REPORTS):
+            return
+        self._shown_s = monotonic()
+        line = f"{self._label}: {self._done}" + (f" of {self._total}" if self._total else "")
+        if self._is_terminal:
+            self._bar.draw(line)
+        else:
+            sys.stderr.write(f"{line}\n")

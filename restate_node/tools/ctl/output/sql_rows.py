@@ -2,7 +2,7 @@
 
     pieces of an Arrow IPC stream ─▶ columns and rows ─▶ a table, or JSON without nulls
 
-pyarrow is loaded here and nowhere else in this tool, by the one command that needs it.
+Only the commands that need pyarrow load this module.
 """
 
 from __future__ import annotations

@@ -1,0 +1,60 @@
+"""The routes behind `restatectl import`. They are not public: their bodies are log commands."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from restate_node.cluster.partition_client import LeaderTimeout
+from restate_node.roles.admin.importer import Importer, ImportRefused, InvalidRecord
+from restate_node.roles.admin.rest.authorization import audit
+from restate_node.roles.admin.rest.json_bodies import ApiError, json_response, read
+from restate_node.roles.admin.rest.routes import AdminRoute
+from restate_node.types.cluster.access import AccessRole
+from restate_node.types.messages.imports import (
+    DIGESTS_ROUTE,
+    RECORDS_ROUTE,
+    DigestCursor,
+    ImportBatch,
+)
+
+
+class ImportRoutes:
+    """The handlers of `/internal/import`."""
+
+    def __init__(self, importer: Importer) -> None:
+        self._importer = importer
+
+    def paths(self) -> list[AdminRoute]:
+        role = AccessRole.ADMIN
+        return [
+            AdminRoute("POST", RECORDS_ROUTE, self._apply, "Import records", role=role),
+            AdminRoute("POST", DIGESTS_ROUTE, self._digests, "Hash the stored rows", role=role),
+        ]
+
+    async def _apply(self, request: Request) -> Response:
+        batch = await read(request, ImportBatch)
+        audit(request, records=len(batch.records))
+        with _answering():
+            await self._importer.apply(batch)
+        return Response(status_code=204)
+
+    async def _digests(self, request: Request) -> Response:
+        cursor = await read(request, DigestCursor)
+        with _answering():
+            return json_response(200, await self._importer.digests(cursor))
+
+
+@contextmanager
+def _answering() -> Generator[None]:
+    try:
+        yield
+    except InvalidRecord as error:
+        raise ApiError(422, str(error)) from None
+    except ImportRefused as error:
+        raise ApiError(409, str(error)) from None
+    except LeaderTimeout as error:
+        raise ApiError(503, f"no leader answered: {error}; try again") from None
