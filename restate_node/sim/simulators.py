@@ -15,6 +15,7 @@ from restate_node.sim.defects import run as defects
 from restate_node.sim.diagnosis.trial import run_trial
 from restate_node.sim.history.timeline import Sink
 from restate_node.sim.hosts import run as hosts
+from restate_node.sim.importing import run as importing
 from restate_node.sim.links import run as links
 from restate_node.sim.mutant import Mutant
 from restate_node.sim.restoring import run as restoring
@@ -115,6 +116,11 @@ def _restoring(options: RunOptions, sink: Sink | None) -> SeedResult:
     return SeedResult(seed, f"{summary}; {restores} trial restores", outcome.findings + findings)
 
 
+def _importing(options: RunOptions, sink: Sink | None) -> SeedResult:
+    outcome = importing.run_seed(options.seed, (), sink)
+    return SeedResult(options.seed, outcome.summary, outcome.findings)
+
+
 def _hosts(options: RunOptions, sink: Sink | None) -> SeedResult:
     outcome = hosts.run_seed(options.seed, _bug("hosts", options), sink)
     summary = f"{outcome.members} members, {outcome.transfers} transfers"
@@ -180,6 +186,7 @@ def _conclude_diagnosis(results: Sequence[SeedResult]) -> bool:
 SIMULATORS: Final[Mapping[str, Simulator]] = {
     "cluster": Simulator(_cluster, "catalog"),
     "restoring": Simulator(_restoring, "backups"),
+    "importing": Simulator(_importing),
     "hosts": Simulator(_hosts, "hosts"),
     "links": Simulator(_links, "demotions"),
     "space": Simulator(_space, "space"),

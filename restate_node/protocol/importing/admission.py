@@ -5,12 +5,13 @@ Driven by `tools.ctl.commands.import_`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 import msgspec
 
 from restate_node.protocol.importing.seeds import release_of
+from restate_node.types.execution.replays import Mismatch, MismatchCause
 from restate_node.types.texts.plurals import counted
 
 RELEASES: Final = ((1, 7), (1, 8))
@@ -94,6 +95,16 @@ def target_objection(
     if source not in (None, progress.source):
         return f"the old server's data has changed since this import began. {START_OVER}"
     return None
+
+
+def is_misfit(mismatch: Mismatch, statuses: Iterable[str]) -> bool:
+    """Whether the replay check has shown a fault, in invocations with these former statuses.
+
+    A handler that was being retried, or was paused, may raise the error that it raised there.
+    """
+    if mismatch.cause is MismatchCause.RAISES:
+        return any(status == "suspended" for status in statuses)
+    return mismatch.doubt is None
 
 
 def release_refusal(progress: ImportProgress | None, held_since_ms: int | None) -> str | None:

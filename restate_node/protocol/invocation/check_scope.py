@@ -116,6 +116,11 @@ def scope_of_check(
     return CheckScope(schema, dict.fromkeys(code.services, code), sources, frozenset(skip))
 
 
+def without_waiting_calls(scope: CheckScope) -> CheckScope:
+    """Narrow the scope to the invocations that have begun, and so have a journal to replay."""
+    return replace(scope, only_begun_of=tuple(scope.code))
+
+
 def without_waiting_jobs(scope: CheckScope) -> CheckScope:
     """Narrow the scope of a deploy's check, so that it skips jobs that have not begun.
 

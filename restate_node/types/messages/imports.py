@@ -12,6 +12,7 @@ from restate_node.types.wal import ImportInvocation, ImportState, StorePiece
 
 RECORDS_ROUTE: Final = "/internal/import/records"
 DIGESTS_ROUTE: Final = "/internal/import/digests"
+REPLAYS_ROUTE: Final = "/internal/import/replays"
 BATCH_RECORDS_MAX: Final = 500
 
 ImportCommand: TypeAlias = ImportState | ImportInvocation | StorePiece

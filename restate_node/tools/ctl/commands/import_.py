@@ -12,7 +12,7 @@ import msgspec
 import typer
 
 from restate_node.installation import Extra
-from restate_node.protocol.importing.admission import START_OVER
+from restate_node.protocol.importing.admission import START_OVER, is_misfit
 from restate_node.protocol.importing.digests import PROMISES, STATE
 from restate_node.tools.ctl.client.address import DEFAULT_PORT, parse_address
 from restate_node.tools.ctl.client.connection import ClusterClient
@@ -22,7 +22,7 @@ from restate_node.tools.ctl.command import Session, command, single
 from restate_node.tools.ctl.errors import CtlError, UsageError, parsing
 from restate_node.tools.ctl.importing.spool import Spool
 from restate_node.tools.ctl.output import import_report as shown
-from restate_node.tools.ctl.output.mismatch_report import check_lines
+from restate_node.tools.ctl.output.mismatch_report import replayed_lines
 from restate_node.tools.ctl.output.render import Block, Json, Report, notes
 from restate_node.tools.ctl.settings import Credentials
 from restate_node.types.texts.plurals import counted
@@ -140,16 +140,16 @@ async def _import(session: Session, old: OldServer, spool: Spool, *, is_dry_run:
     except CallsFailed as error:
         raise CtlError(f"{error}; run this command again to continue the import") from None
     document["replays"] = msgspec.to_builtins(replays)
-    blocks = (*proof.blocks, "", *check_lines(replays, with_completed=False)[:-1])
-    if any(group.misfit.doubt is None for group in replays.misfits):
+    blocks = (*proof.blocks, "", *replayed_lines(replays))
+    if any(is_misfit(one.misfit, map(spool.status, one.ids)) for one in replays.misfits):
         problem = (
             "all is imported, but not each open invocation fits its deployment. Repair the service "
             "and run this command again, or accept that with `restatectl release`"
         )
         return Report(document, blocks, (problem,))
-    ending = (
-        "The import is complete. Shut the old server down for good, and run `restatectl release`."
-    )
+    if any(one.misfit.cause.is_certain for one in replays.misfits):
+        blocks += ("Those were running or paused, so they may have raised the same error before.",)
+    ending = "All is imported. Shut the old server down for good, and run `restatectl release`."
     return Report(document, (*blocks, "", ending))
 
 

@@ -182,6 +182,8 @@ class Planner:
         journal, traffic = self._journal(invocation, row), _NOTHING_SENT
         is_paused = row.vqueue_id in self._paused_queues
         place = None if row.has_ended else self._spool.place(invocation)
+        if not (self._is_stopped or row.has_ended or place) and row.vqueue_id:
+            return  # The scan has missed it, since it moved between the stages of its queue.
         holds_key, run_at, number, is_overtaken = place or (False, 0, 0, False)
         if row.has_ended:
             result = None if journal else self._saved.result(row)

@@ -57,7 +57,7 @@ from restate_node.tools.ctl.importing.spool import Spool
 from restate_node.tools.ctl.importing.target import read_digests, send_commands
 from restate_node.types.data_format import Feature, Format
 from restate_node.types.execution.replay_models import CheckDeployment, CheckPage, CheckReport
-from restate_node.types.messages.imports import Digests
+from restate_node.types.messages.imports import REPLAYS_ROUTE, Digests
 from restate_node.wire import journal_codec
 from restate_node.wire.metadata_keys import RULE_BOOK_KEY
 
@@ -189,7 +189,7 @@ async def check_replays(session: Session) -> CheckPage:
     report = CheckReport()
     for deployment in await deployments.registered_ids(session.cluster):
         wanted = CheckDeployment(deployment=deployment, source=deployment)
-        report.add(await all_pages(session, "POST /deployments/check", wanted, "Replaying"))
+        report.add(await all_pages(session, f"POST {REPLAYS_ROUTE}", wanted, "Replaying"))
     return report.page()
 
 

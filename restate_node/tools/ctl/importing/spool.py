@@ -146,6 +146,11 @@ class Spool:
         query = "SELECT row FROM invocations WHERE id = ?"
         return _decode_row(self._execute(query, (invocation,)).fetchone()[0])
 
+    def status(self, text: str) -> str:
+        """The status of the invocation with this id. Empty if the old server has none."""
+        query = "SELECT coalesce(max(status), '') FROM invocations WHERE id = ?"
+        return self._execute(query, (_raw_id(text),)).fetchone()[0]
+
     def journal(self, invocation: RawInvocationId) -> list[JournalRow] | None:
         """None if it has a gap, or an entry of an unknown type."""
         query = "SELECT number, kind, payload, at_ms FROM entries WHERE id = ? ORDER BY number"

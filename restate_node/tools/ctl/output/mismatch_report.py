@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from msgspec.structs import replace
+
 from restate_node.runtime.terminal import visible
 from restate_node.types.execution.replay_models import CheckPage, MismatchGroup
 from restate_node.types.texts.plurals import counted
@@ -25,6 +27,14 @@ def check_lines(result: CheckPage, *, with_completed: bool) -> list[str]:
     if with_completed:
         lines.append(_total("Completed invocations", result.completed_fit, result, "completed"))
     return [*lines, LIMITS]
+
+
+def replayed_lines(result: CheckPage) -> list[str]:
+    """Describe a check of journals against their own code, where only a difference matters."""
+    failed = replace(result, misfits=[one for one in result.misfits if not one.misfit.doubt])
+    total = result.fit + sum(group.count for group in result.misfits)
+    count = sum(group.count for group in failed.misfits)
+    return [*_details(failed), f"Replayed {counted(total, 'open journal')}: {count} failed."]
 
 
 def move_lines(result: CheckPage, source: str) -> list[str]:

@@ -35,6 +35,7 @@ class Filter:
     ids: Annotated[list[str] | None, Argument(metavar="[ID]...", help="Such as inv_1…")] = None
     service: Annotated[str | None, _option("NAME", "Calls of this service.")] = None
     handler: Annotated[str | None, _option("NAME", "Calls of this handler.")] = None
+    key: Annotated[str | None, _option("KEY", "Calls of the object or workflow with it.")] = None
     scope: Annotated[str | None, _option("NAME", "Calls in this scope.")] = None
     limit_key: Annotated[str | None, _option("KEY", "With this limit key, or one below it.")] = None
     status: Annotated[Status | None, Option("--status", metavar="NAME", help=_STATUS_HELP)] = None
@@ -55,15 +56,20 @@ class Filter:
         names = self.service, self.handler, self.deployment
         facts = self.status, self.failure, where, before_ms
         ids = tuple(self.ids or ())
-        return Selection(ids, *names, *facts, scope=self.scope, limit_key=self.limit_key)
+        return Selection(ids, *names, *facts, self.key, self.scope, self.limit_key)
 
 
 def filtered(
     body: Callable[Concatenate[Session, Filter, ...], Awaitable[Report]],
 ) -> Callable[Concatenate[Session, ...], Awaitable[Report]]:
-    """Give a command the fields of `Filter` as its arguments, in place of its second parameter."""
-    fields = inspect.signature(Filter, eval_str=True).parameters
+    """Give a command the fields of `Filter` as its arguments, in place of its second parameter.
+
+    A command's own option hides the field of that name: `restart --key` gives a new key.
+    """
     first, _, *own = inspect.signature(body, eval_str=True).parameters.values()
+    fields = dict(inspect.signature(Filter, eval_str=True).parameters)
+    for option in own:
+        fields.pop(option.name, None)
 
     @wraps(body)
     async def with_fields(session: Session, /, *_: object, **values: Any) -> Report:

@@ -1,0 +1,1 @@
+"""The simulator of `restatectl import`: `run` has its steps and its invariants."""
