@@ -110,7 +110,7 @@ class Tally:
         keys = call.idempotency_key, call.limit_key, call.random_seed
         times = call.created_at_ms, completed_at_ms, call.retention
         self.add(INVOCATIONS, invocation, call.target, keys, times, stage, outcome)
-        if call.caller is not None and call.caller.completion is not None:
+        if completed_at_ms is None and call.caller and call.caller.completion is not None:
             self.add(WAITS, call.caller.invocation, call.caller.completion, invocation)
 
     def add_place(self, invocation: bytes | None, following: bytes | None) -> None:

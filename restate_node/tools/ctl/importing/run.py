@@ -25,6 +25,7 @@ from restate_node.protocol.importing.admission import (
     release_objection,
     target_objection,
 )
+from restate_node.protocol.importing.digests import INVOCATIONS, PROMISES, STATE
 from restate_node.protocol.importing.outboxes import DELIVERY_MS
 from restate_node.protocol.importing.refusals import Cause, Refusals
 from restate_node.protocol.importing.registry import DeploymentView, SourceRegistry
@@ -65,6 +66,11 @@ _MARK = "SELECT count(*), sum(journal_size), max(modified_at) FROM sys_invocatio
 _PINNED = (
     "SELECT DISTINCT pinned_deployment_id FROM sys_invocation_status WHERE status <> 'completed'"
 )
+_COUNTED = {
+    STATE: "state",
+    PROMISES: "sys_promise WHERE completed",
+    INVOCATIONS: "sys_invocation_status",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +169,8 @@ async def make_plan(
     plan = Plan(version.version, before, registry, usable, rules, *found, mark)
     if is_stopped:
         await _require_unchanged(old, plan, "Stop it, and run this command again")
+    if is_stopped and not refusals.counts:
+        _require_all_rows(admin, plan.digests)
     return plan
 
 
@@ -177,10 +185,12 @@ async def carry_out(session: Session, old: OldServer, spool: Spool, plan: Plan) 
         progress = await _advance(cluster, progress, deployments=ids)
     if not progress.is_proven:
         await send_commands(cluster, spool, progress.held_since_ms, ids)
+        if {*await deployments.registered_ids(cluster)} != {*ids.values()}:
+            raise CtlError(f"this cluster's deployments were changed meanwhile. {START_OVER}")
     digests = await read_digests(cluster)
     await _require_unchanged(old, plan, START_OVER)
-    if (digests == plan.digests) != progress.is_proven:
-        await _advance(cluster, progress, is_proven=digests == plan.digests)
+    if digests == plan.digests and not progress.is_proven:
+        await _advance(cluster, progress, is_proven=True)
     return digests
 
 
@@ -232,6 +242,14 @@ async def _require_empty(cluster: ClusterClient) -> None:
             f"this cluster already has {', '.join(found)}: import into new nodes with empty data "
             "directories, and register nothing there"
         )
+
+
+def _require_all_rows(admin: Endpoint, digests: Digests) -> None:
+    """Compare with the old server's own counts, so that the proof does not rest on one reading."""
+    for kind, rows in _COUNTED.items():
+        [(count,)] = admin.rows(f"SELECT count(*) FROM {rows}")
+        if count != digests[kind][0]:
+            raise CtlError(f"the old server counts {count} {kind}, but has sent {digests[kind][0]}")
 
 
 async def _require_unchanged(old: OldServer, plan: Plan, remedy: str) -> None:

@@ -130,6 +130,8 @@ COMMANDS = (
            tested_in="tests/roles/metadata_server/test_cluster.py"),
     Writer("restore", "only one request founds the cluster",
            tested_in="tests/roles/metadata_server/test_cluster.py"),
+    Writer("import", "a compare-and-swap ties it to one hold and source; records replace nothing",
+           tested_in="tests/importing/test_import_commands.py"),
     Writer("metadata-server recover", "the voter checks and recovers in one step",
            tested_in="tests/roles/metadata_server/test_recovery.py"),
 )
@@ -176,6 +178,7 @@ ROUTES = (
     Writer(f"POST {ONE}/signals/{{signal}}", BLIND),
     route(f"DELETE {ONE}", BLIND, "<open>", "/invocations/<open>?mode=kill"),
     Writer("POST /internal/batches/apply", "the second half of the commands `invocations …`"),
+    Writer("POST /internal/import/records", "the second half of the command `import`"),
 )
 # fmt: on
 
@@ -193,7 +196,14 @@ READING_COMMANDS = {
     *("backup list", "backup verify", "backup drill", "metadata-server list-servers"),
     *("replicated-loglet list-servers", "replicated-loglet info", "replicated-loglet digest"),
 }
-READING_ROUTES = ("/deployments/check", "/subscriptions", "/kafka-clusters", "/internal/services")
+READING_ROUTES = (
+    "/deployments/check",
+    "/subscriptions",
+    "/kafka-clusters",
+    "/internal/services",
+    "/internal/import/digests",
+    "/internal/import/replays",
+)
 """Prefixes of routes that need the role of a writer, but store nothing."""
 
 PAGE_ACTIONS = {
