@@ -14,7 +14,7 @@ from restate_node.types.execution.handler_durations import NAMES
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.texts.durations import parse_duration_ms
 
-_KINDS: Final = {
+_KINDS: Final[dict[tuple[str, str | None], TargetKind]] = {
     ("Service", None): TargetKind.SERVICE,
     ("VirtualObject", "Exclusive"): TargetKind.OBJECT_EXCLUSIVE,
     ("VirtualObject", "Shared"): TargetKind.OBJECT_SHARED,

@@ -31,6 +31,7 @@ from restate_node.sim.importing.source import commands_of
 from restate_node.sim.restoring.bank import Bank, idle_stores
 from restate_node.sim.restoring.harness import HarnessRun
 from restate_node.sim.restoring.site import (
+    BACKUP,
     URL,
     ConditionTimeout,
     NodeDied,
@@ -76,7 +77,7 @@ class _ImportRun(HarnessRun):
         records, expected = await self._work_and_stop(old, bank)
         hosts = self.rng.choice((("n1",), ("n1", "n2", "n3"), ("n1", "n2", "n3")))
         partitions, is_restored = self.rng.choice((1, 2, 4)), self.rng.random() < 0.25
-        options = SiteOptions(hosts, partitions, *(() if is_restored else (BackupOptions(),)))
+        options = SiteOptions(hosts, partitions, BACKUP if is_restored else BackupOptions())
         new, attempts = self.site(options, beside=old), bank.attempts
         await until(lambda: new.has_replicas(min(2, len(hosts))), "the new cluster starts")
         await _hold(new)

@@ -40,7 +40,7 @@ class _DeploymentList(msgspec.Struct):
 def read_rules(admin: Endpoint, refusals: Refusals) -> list[dict[str, Any]]:
     """The old server's rules, as the body of `PUT /limits/rules`."""
     query = "SELECT pattern, concurrency, description, disabled FROM sys_rules ORDER BY pattern"
-    rules = [
+    rules: list[dict[str, Any]] = [
         {"pattern": pattern, "limits": {"concurrency": most}, "description": text, "disabled": off}
         for pattern, most, text, off in admin.rows(query)
     ]

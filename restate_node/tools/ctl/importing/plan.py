@@ -234,15 +234,15 @@ class Planner:
     # ------------------------------------------------------------ state
 
     def _add_state(self, rows: Rows) -> None:
-        for owner, entries in groupby(rows, lambda row: row[:3]):
+        for (service, key, scope), entries in groupby(rows, lambda row: row[:3]):
             part, size_bytes = dict[str, bytes](), 0
             for *_, name, value in entries:
                 if size_bytes > PART_BYTES_MAX or len(part) == PART_ENTRIES_MAX:
-                    self._add_object(ImportState(*owner, part, {}))
+                    self._add_object(ImportState(service, key, scope, part, {}))
                     part, size_bytes = {}, 0
                 part[name] = value
                 size_bytes += len(name) + len(value)
-            self._add_object(ImportState(*owner, part, {}))
+            self._add_object(ImportState(service, key, scope, part, {}))
 
     def _add_promises(self, rows: Rows) -> None:
         for service, key, scope, name, value, failure_text in rows:
