@@ -54,7 +54,7 @@ def test_releases():
 @pytest.mark.parametrize(
     ("frozen", "replicas", "words"),
     [
-        ([0], [STOPPED, STOPPED], None),
+        ([0], [STOPPED, replace(STOPPED, effective_mode="Follower")], None),
         ([0], [replace(STOPPED, effective_mode="leader")], "still leads"),
         ([0], [replace(STOPPED, target_mode="leader")], "still leads"),
         ([], [STOPPED], "not frozen"),

@@ -29,6 +29,11 @@ class SourceReplica(msgspec.Struct, frozen=True):
     target_tail_lsn: int = 0
     enabled_features: frozenset[str] = frozenset()
 
+    @property
+    def modes(self) -> set[str]:
+        """What it is, and what it is to become. Restate 1.7 writes `Leader`."""
+        return {self.effective_mode.lower(), self.target_mode.lower()}
+
 
 class ImportProgress(msgspec.Struct, frozen=True):
     """The metadata object of the import that has begun in this cluster."""
@@ -58,14 +63,14 @@ def release_objection(version: str) -> str | None:
 
 def is_working(partitions: Collection[int], replicas: Sequence[SourceReplica]) -> bool:
     """Whether each partition of the old server has a leader."""
-    return {one.partition_id for one in replicas if one.effective_mode == "leader"} >= {*partitions}
+    return {one.partition_id for one in replicas if one.modes == {"leader"}} >= {*partitions}
 
 
 def why_not_stopped(
     partitions: Collection[int], frozen: Collection[int], replicas: Sequence[SourceReplica]
 ) -> str | None:
     """Why the old server's tables may still change, or None."""
-    led = {r.partition_id for r in replicas if {r.effective_mode, r.target_mode} != {"follower"}}
+    led = {one.partition_id for one in replicas if one.modes != {"follower"}}
     if led:
         return f"it still leads {counted(len(led), 'partition')}"
     if thawed := {*partitions} - {*frozen}:
