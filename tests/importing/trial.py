@@ -23,10 +23,10 @@ from tests.waiting import whole_lines
 from tests.web_ui import shop
 
 OLD_ADMIN, OLD_INGRESS, SERVICE_PORT = f"http://{HOST}:9070", f"http://{HOST}:8080", "9080"
-WITHIN_S = 120
+WITHIN_S = 180
 SECRET = "the key of the deployment"
 LARGE = "x" * 3_000_000
-SLEEP_MS = 45_000
+SLEEP_MS = 90_000
 
 
 def ask(url, body=None, method="POST", **headers):
@@ -116,6 +116,10 @@ class Trial:
         self.send("delayed", f"Account/bob/add/send?delay={SLEEP_MS}ms", "late")
         self.send("cancelled", "Account/bob/add/send?delay=1d", "never")
         self.send("locked", "Account/ann/lock/send")
+        self.send("paused lock", "Account/pam/lock/send")
+        assert ask(f"{OLD_INGRESS}/Account/ann/add/send?delay=1s", "due")[0] == 202
+        due_s = time() + 3  # Restate's queues count whole seconds.
+        until(lambda: time() > due_s, "the delayed call waits for its key")
         for name in "abcde":
             self.send(f"queued {name}", "Account/ann/add/send", name)
         plans = {
@@ -137,8 +141,10 @@ class Trial:
         for key, text in ("early", "yes"), ("rejected", "no"):
             assert ask(f"{OLD_INGRESS}/Order/{key}/answer", text)[0] == 200
         until(lambda: sum("paused begins" in line for line in whole_lines(self.ledger)), "it runs")
-        assert self.control("paused", "pause") in (200, 202)
-        wanted = dict.fromkeys(self.ids, "suspended") | {"retries": "invoked", "paused": "paused"}
+        for name in "paused", "paused lock":
+            assert self.control(name, "pause") in (200, 202)
+        wanted = dict.fromkeys(self.ids, "suspended") | {"retries": "invoked"}
+        wanted |= dict.fromkeys(("paused", "paused lock"), "paused")
         wanted |= dict.fromkeys(("delayed", "cancelled"), "scheduled")
         wanted |= dict.fromkeys(("ended", "failed", "bare", "bare-failure"), "completed")
         wanted |= {f"queued {name}": "inboxed" for name in "abcde"}
@@ -190,14 +196,21 @@ class Trial:
         assert rows(node.admin, "SELECT concurrency FROM sys_rules") == [{"concurrency": 1}]
         assert ask(f"{node.ingress}/Account/ann/add", "first", idempotency_key="k") == (200, 1)
         assert self.control("cancelled", "cancel", node.admin) in (200, 202)
-        assert self.control("paused", "resume", node.admin) == 200
+        for name in "paused", "paused lock":
+            assert self.control(name, "resume", node.admin) == 200
         for line in whole_lines(self.ledger):
             if " awaits " in line:
                 key, _, awakeable = line.split()
                 assert ask(f"{node.ingress}/restate/awakeables/{awakeable}/resolve", key)[0] == 202
         assert ask(f"{node.ingress}/Order/promised/answer", "approved")[0] == 200
         results = {"locked": "ann", "attached": "ann", "parent": "child", "promised": "approved"}
-        results |= {"ended": "kept", "bare": LARGE, "delayed": 1, "queued e": 6}
+        results |= {
+            "ended": "kept",
+            "bare": LARGE,
+            "delayed": 1,
+            "queued e": 7,
+            "paused lock": "pam",
+        }
         results |= dict.fromkeys({"sleeps", "retries", "paused", "scoped"} & {*self.ids}, "done")
         for name, value in results.items():
             assert result(name) == (200, value), name
@@ -210,7 +223,11 @@ class Trial:
             ask(f"{node.ingress}/Order/rejected/run", {"promise": True})[1]["message"] == "declined"
         )
         assert ask(f"{node.ingress}/Order/bare/run", {})[0] == 409
-        for key, texts in ("ann", ["first", *"abcde"]), ("bob", ["late"]), ("large", [LARGE]):
+        for key, texts in (
+            ("ann", ["first", "due", *"abcde"]),
+            ("bob", ["late"]),
+            ("large", [LARGE]),
+        ):
             assert ask(f"{node.ingress}/Account/{key}/texts") == (200, texts)
 
     def check_ledger(self):

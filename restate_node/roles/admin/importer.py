@@ -62,6 +62,9 @@ class Importer:
             shares.setdefault(partition.id, []).append((key, command))
             if number % CHECKS_PER_TURN == 0:
                 await asyncio.sleep(0)
+        for records in shares.values():
+            if reason := self._calls.no_room(records[0][0]):
+                raise ImportRefused(reason)
         try:
             async with task_group() as group:
                 for records in shares.values():
