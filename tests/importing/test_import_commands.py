@@ -39,6 +39,7 @@ def node(tmp_path):
 
 
 def test_an_older_release_behind_a_token(node, tmp_path):
+    """Goal: the token reaches the old server, and 1.6 is refused. How: a small HTTP server."""
     (tmp_path / "token").write_text("open\n", "utf-8")
     with ThreadingHTTPServer((HOST, 0), OlderServer) as old:
         Thread(target=old.serve_forever, daemon=True).start()
@@ -58,6 +59,8 @@ def test_an_older_release_behind_a_token(node, tmp_path):
 
 
 def test_records_need_their_hold_and_a_release_needs_the_proof(node, tmp_path):
+    """Goal: no handler meets half an import. How: records and a release at the wrong times."""
+
     def send(since_ms, key="k"):
         record = partition_key_of_key(key), ImportState("counter", "k", None, {"n": b"1"}, {})
         return http(
@@ -81,6 +84,7 @@ def test_records_need_their_hold_and_a_release_needs_the_proof(node, tmp_path):
 
 
 def test_the_filter_key(node):
+    """Goal: `--key` selects the calls of one object. How: two objects, on hold."""
     eventually(lambda: node.register_counter() in (200, 201), WAIT_S_MAX, "a service", [node])
     node.ctl_json("hold")
     [handler] = json.loads(http(f"{node.admin}/services/counter/handlers")[1])["handlers"][:1]

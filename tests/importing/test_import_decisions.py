@@ -31,10 +31,12 @@ STOPPED = SourceReplica(0, "follower", "follower", "active", 41, 42)
     ],
 )
 def test_seeds(version, is_unique, is_restart, seed):
+    """Goal: a handler keeps its seed, or is refused. How: each origin of a seed."""
     assert seeds.known_seed(ID, 1000, version, is_unique=is_unique, is_restart=is_restart) == seed
 
 
 def test_the_texts_of_tables():
+    """Goal: Restate's texts keep their meaning. How: examples of each column."""
     assert entry_kind("Command: OneWayCall") == MessageType.ONE_WAY_CALL_COMMAND
     assert entry_kind("Notification: Signal") == MessageType.SIGNAL_NOTIFICATION
     assert entry_kind("Input") is None
@@ -46,6 +48,7 @@ def test_the_texts_of_tables():
 
 
 def test_releases():
+    """Goal: only known tables are read. How: the releases around 1.7 and 1.8."""
     assert "upgrade it to 1.7" in admission.release_objection("1.6.2")
     assert "only 1.7 and 1.8" in admission.release_objection("1.9.0")
     assert admission.release_objection("1.7.0") is admission.release_objection("1.8.2-rc.1") is None
@@ -64,11 +67,13 @@ def test_releases():
     ],
 )
 def test_whether_the_old_server_is_stopped(frozen, replicas, words):
+    """Goal: no import reads tables that may change. How: each state of a replica."""
     reason = admission.why_not_stopped([0], frozen, replicas)
     assert reason is None if words is None else words in reason
 
 
 def test_an_import_continues_only_in_its_hold_with_its_source():
+    """Goal: a second run undoes no write. How: another hold, and another source."""
     begun = ImportProgress(1, 5, "a")
     assert admission.target_objection(begun, 5, "a") is None
     assert "has changed" in admission.target_objection(begun, 5, "b")
@@ -78,6 +83,7 @@ def test_an_import_continues_only_in_its_hold_with_its_source():
 
 
 def test_only_a_new_error_fails_the_replay_check():
+    """Goal: a call that failed before does not fail the proof. How: its former status."""
     raises = Mismatch(MismatchCause.RAISES, "")
     assert admission.is_misfit(raises, ["paused", "suspended"])
     assert not admission.is_misfit(raises, ["paused", "invoked"])
@@ -85,6 +91,7 @@ def test_only_a_new_error_fails_the_replay_check():
 
 
 def test_settings_and_deployments():
+    """Goal: settings are copied, and headers stay secret. How: two views of a service."""
     new, *others = services()
     old = replace(new, public=False, journal_retention="24h", inactivity_timeout="5s")
     assert registry.settings_to_copy(old, new) == {"public": False, "inactivity_timeout": "5000ms"}
@@ -100,4 +107,5 @@ def test_settings_and_deployments():
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_simulated_import(seed):
+    """Goal: an import survives kills and moves of leaders. How: seeds of the simulator."""
     assert run_seed(seed).findings == ()

@@ -128,6 +128,7 @@ def test_each_wait_ends_here(scope):
 
 
 def test_a_result_expires_when_it_would_have():
+    """Goal: retentions count from the former end. How: fire the timers at those times."""
     old = OldServer()
     old.delivered_until_ms = NOW_MS
     kept = old.add(GREET, "completed", sdk.output(b"out"), journal_retention=10)
@@ -144,6 +145,7 @@ def test_a_result_expires_when_it_would_have():
 
 
 def test_large_values_and_long_journals_take_small_records():
+    """Goal: no record grows with the data. How: values in pieces, and 600 entries."""
     old, steps = OldServer(), [sdk.set_state("n", b"")] * 600
     old.add(GREET, "completed", sdk.run(1), sdk.ran(1, LARGE), *steps, sdk.output(LARGE))
     old.tables["state"] += [
@@ -155,6 +157,7 @@ def test_large_values_and_long_journals_take_small_records():
 
 
 def test_a_paused_queue_starts_nothing():
+    """Goal: a pause survives the import. How: one call in a paused queue."""
     old = OldServer()
     queued = old.add(
         replace(GREET, scope="a"), "inboxed", place=(False, False, 0, 1), vqueue_id="q"
@@ -164,6 +167,7 @@ def test_a_paused_queue_starts_nothing():
 
 
 def test_a_repeated_record_undoes_no_write():
+    """Goal: records are safe to repeat. How: apply them again after a handler has written."""
     old = OldServer()
     holder = old.add(ADD, "invoked", place=HOLDS)
     old.tables["state"].append(("Counter", "k", None, "n", b"10"))
@@ -240,6 +244,7 @@ def causes(build, delivered_until_ms=0, **how):
 
 @pytest.mark.parametrize(("build", "cause"), KNOWN_EARLY)
 def test_a_dry_run_refuses_what_the_import_would(build, cause):
+    """Goal: no refusal waits for the downtime. How: each cause, at work and stopped."""
     assert causes(build) == causes(build, is_stopped=False) == [cause]
 
 
@@ -256,6 +261,7 @@ def test_a_dry_run_refuses_what_the_import_would(build, cause):
     ],
 )
 def test_messages_in_outboxes(build, at_work, stopped, after_dry_run):
+    """Goal: no message is lost unseen. How: each kind, with and without a dry run."""
     assert causes(build, is_stopped=False) == at_work
     assert causes(build) == [stopped]
     assert causes(build, NOW_MS + 1) == after_dry_run
@@ -285,6 +291,7 @@ def test_messages_in_outboxes(build, at_work, stopped, after_dry_run):
     ],
 )
 def test_a_malformed_record_does_not_reach_the_log(part, change):
+    """Goal: each replica can apply each record. How: break one field of a valid one."""
     old = OldServer()
     old.add(GREET, "invoked")
     [(key, command)] = old.plan()[1]
