@@ -109,7 +109,7 @@ class Trial:
         assert ask(f"{OLD_ADMIN}/limits/rules", [rule], "PUT")[0] == 200
         until(lambda: ask(f"{OLD_INGRESS}/Account/ann/texts")[0] == 200, "the ingress answers")
 
-    def fill(self, has_scopes):
+    def fill(self, is_1_8):
         """Bring an invocation into each state."""
         assert ask(f"{OLD_INGRESS}/Account/ann/add", "first", idempotency_key="k") == (200, 1)
         assert ask(f"{OLD_INGRESS}/Account/large/add", LARGE) == (200, 1)
@@ -136,15 +136,16 @@ class Trial:
         }
         for name, plan in plans.items():
             self.send(name, f"Order/{name}/run/send", plan)
-        if has_scopes:
+        if is_1_8:
             self.send("scoped", "restate/scope/acme/send/Order/scoped/run", {"sleep_ms": SLEEP_MS})
         for key, text in ("early", "yes"), ("rejected", "no"):
             assert ask(f"{OLD_INGRESS}/Order/{key}/answer", text)[0] == 200
         until(lambda: sum("paused begins" in line for line in whole_lines(self.ledger)), "it runs")
-        for name in "paused", "paused lock":
+        self.paused = ("paused", "paused lock") if is_1_8 else ("paused",)
+        for name in self.paused:
             assert self.control(name, "pause") in (200, 202)
         wanted = dict.fromkeys(self.ids, "suspended") | {"retries": "invoked"}
-        wanted |= dict.fromkeys(("paused", "paused lock"), "paused")
+        wanted |= dict.fromkeys(self.paused, "paused")
         wanted |= dict.fromkeys(("delayed", "cancelled"), "scheduled")
         wanted |= dict.fromkeys(("ended", "failed", "bare", "bare-failure"), "completed")
         wanted |= {f"queued {name}": "inboxed" for name in "abcde"}
@@ -196,7 +197,7 @@ class Trial:
         assert rows(node.admin, "SELECT concurrency FROM sys_rules") == [{"concurrency": 1}]
         assert ask(f"{node.ingress}/Account/ann/add", "first", idempotency_key="k") == (200, 1)
         assert self.control("cancelled", "cancel", node.admin) in (200, 202)
-        for name in "paused", "paused lock":
+        for name in self.paused:
             assert self.control(name, "resume", node.admin) == 200
         for line in whole_lines(self.ledger):
             if " awaits " in line:
@@ -245,7 +246,7 @@ def main(directory: str, server: str, nodes: str, *service: str) -> None:
     with shop.cluster(trial.directory, int(nodes)) as [node, *_]:
         trial.configure()
         version = json.loads(http(f"{OLD_ADMIN}/version")[1])["version"]
-        wanted = trial.fill(has_scopes=version.startswith("1.8"))
+        wanted = trial.fill(is_1_8=version.startswith("1.8"))
         trial.stop_old(node)
         trial.move(node, wanted)
         trial.finish(node)
