@@ -21,7 +21,7 @@ from typer.main import get_command
 
 from restate_node import __version__, version_line
 from restate_node.tools.ctl.__main__ import run
-from restate_node.tools.ctl.app import NOUNS
+from restate_node.tools.ctl.app import NOUNS, module_of
 from restate_node.tools.ctl.command import unless_interrupted
 from restate_node.tools.ctl.errors import CtlError
 from restate_node.tools.ctl.output.render import Report
@@ -160,9 +160,7 @@ def commands() -> Iterator[list[str]]:
             yield from below(path, command) if hasattr(command, "commands") else [path]
 
     for noun in NOUNS:
-        app = get_command(
-            import_module(f"restate_node.tools.ctl.commands.{noun.replace('-', '_')}").app
-        )
+        app = get_command(import_module(module_of(noun)).app)
         yield from below([noun], app) if hasattr(app, "commands") else [[noun]]
 
 
