@@ -215,6 +215,12 @@ def _running(target=GREET, **columns):
     return lambda old: old.add(target, "invoked", sdk.run(1), **columns)
 
 
+def _failed_under_1_7(old):
+    columns = {"created_using_restate_version": "1.7.12"}
+    old.add(GREET, "completed", sdk.output(b""), **columns)
+    old.add(GREET, "completed", sdk.run(1), completion_failure="[500] no", **columns)
+
+
 def _row(table, *values):
     return lambda old: old.tables[table].append(values)
 
@@ -222,6 +228,7 @@ def _row(table, *values):
 KNOWN_EARLY = [
     (_running(created_using_restate_version="1.7.12"), Cause.UNKNOWN_SEED),
     (_running(restarted_from=id_text(bytes(24))), Cause.UNKNOWN_SEED),
+    (_failed_under_1_7, Cause.UNKNOWN_SEED_OF_FAILED),
     (_running(pinned_service_protocol_version=4), Cause.OLD_PROTOCOL),
     (_running(pinned_deployment_id="dp_removed"), Cause.NO_DEPLOYMENT),
     (_running(idempotency_key="another"), Cause.FOREIGN_ID),

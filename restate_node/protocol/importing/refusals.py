@@ -53,6 +53,11 @@ class Cause(Enum):
         "a server that has unique seeds now",
         _END,
     )
+    UNKNOWN_SEED_OF_FAILED = (
+        "a failed invocation has an unknown random seed, so a retry would draw other values",
+        "Purge its journal at the old server with PATCH /invocations/ID/purge-journal, or wait "
+        "until that expires",
+    )
     FOREIGN_ID = (
         "an id does not follow from its key, so a repeated request would run again",
         f"{_END}. Then purge it",

@@ -173,8 +173,11 @@ class Translator:
             return seed
         has_begun = entries > 1 or row.status not in ("scheduled", "inboxed")
         # With protocol 5, the SDK derives the seed from the id.
-        if has_begun and not row.has_ended and row.pinned_service_protocol_version != 5:
-            raise Refused(Cause.UNKNOWN_SEED)
+        if has_begun and row.pinned_service_protocol_version != 5:
+            if not row.has_ended:
+                raise Refused(Cause.UNKNOWN_SEED)
+            if row.completion_failure is not None and entries > 1:
+                raise Refused(Cause.UNKNOWN_SEED_OF_FAILED)
         return seed_of_time(invocation, row.created_at)  # No handler continues with the former one.
 
     def _pin(self, row: SourceInvocation) -> PinnedDeployment | None:
