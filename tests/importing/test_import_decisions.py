@@ -9,6 +9,7 @@ from restate_node.protocol.importing import admission, registry, seeds
 from restate_node.protocol.importing.admission import ImportProgress, SourceReplica
 from restate_node.protocol.importing.source_rows import await_point_in, entry_kind, failure_in
 from restate_node.sim.importing.run import run_seed
+from restate_node.tools.ctl.output.import_report import stop_steps
 from restate_node.types.execution.invocations import Failure
 from restate_node.types.execution.journal import AwaitPoint, Combinator, MessageType
 from restate_node.types.execution.replays import Mismatch, MismatchCause
@@ -102,6 +103,32 @@ def test_settings_and_deployments():
     )
     assert both.not_on_newest() == ["Greeter"]
     assert "secret" not in repr([newer, both.summary()])
+
+
+@pytest.mark.parametrize(
+    ("of_service", "of_handler", "is_throttled"),
+    [
+        ({}, {}, False),
+        ({"max_attempts": None}, {}, False),
+        ({"max_attempts": (1 << 32) - 1}, {}, False),
+        ({"max_attempts": 3}, {}, True),
+        ({"max_interval": "1s"}, {}, True),
+        ({}, {"max_attempts": 1}, True),
+        ({"max_attempts": 3}, {"initial_interval": "1h"}, False),
+    ],
+)
+def test_no_cut_off_uses_up_attempts(of_service, of_handler, is_throttled):
+    """Goal: the steps kill and pause no call. How: policies of an older deployment."""
+    default = {"initial_interval": "500ms", "exponentiation_factor": 2.0, "max_interval": "1m"}
+    handler = registry.HandlerView("greet", retry_policy={"max_attempts": None} | of_handler)
+    policy = default | {"max_attempts": 70} | of_service
+    older = replace(services()[0], handlers=[handler], retry_policy=policy)
+    known = registry.SourceRegistry([registry.DeploymentView("dp_older", [older])], services())
+    first, *_ = stop_steps("old:5122", 24, known.with_short_retries())
+    assert ("attempts of Greeter" in first, "cut it off" in first) == (
+        is_throttled,
+        not is_throttled,
+    )
 
 
 @pytest.mark.medium

@@ -11,8 +11,8 @@ NAMES_MAX: Final = 100
 
 _END: Final = "Let it end at the old server, or cancel it there"
 _AGAIN: Final = (
-    "Unfreeze the old server, and keep it cut off from its services. After 10 seconds run this "
-    "command with --dry-run, and stop the old server again"
+    "Unfreeze the old server, and keep it throttled or cut off from its services. After 10 seconds "
+    "run this command with --dry-run, and stop the old server again"
 )
 
 

@@ -21,6 +21,8 @@ _KINDS: Final[dict[tuple[str, str | None], TargetKind]] = {
     ("Workflow", "Workflow"): TargetKind.WORKFLOW_RUN,
     ("Workflow", "Shared"): TargetKind.WORKFLOW_SHARED,
 }
+CUT_OFF_MS: Final = 30 * 60_000
+"""How long the old server may be cut off from its services. Its default policy retries longer."""
 
 
 class HandlerView(msgspec.Struct, frozen=True):
@@ -28,6 +30,7 @@ class HandlerView(msgspec.Struct, frozen=True):
     ty: str | None = None
     public: bool = True
     journal_retention: str | None = None
+    retry_policy: dict[str, Any] = {}
 
 
 class ServiceView(msgspec.Struct, frozen=True):
@@ -96,6 +99,11 @@ class SourceRegistry:
         latest = {one.name: one.deployment_id for one in self.services}
         return sorted(name for name in newest | latest if newest.get(name) != latest.get(name))
 
+    def with_short_retries(self) -> list[str]:
+        """The services with a handler that a cut-off of `CUT_OFF_MS` would kill or pause."""
+        known = (one for deployment in self.deployments for one in deployment.services)
+        return sorted({s.name for s in known if any(_gives_up_soon(s, h) for h in s.handlers)})
+
     def summary(self) -> list[object]:
         """All that an import copies, except for secrets."""
         settings = [(one.name, one.public, _durations(one)) for one in self.services]
@@ -140,6 +148,20 @@ def retry_differences(old: ServiceView, new: ServiceView) -> list[str]:
         return _duration_ms(found) if name.endswith("_interval") else found
 
     return [name for name in old.retry_policy if value(old, name) != value(new, name)]
+
+
+def _gives_up_soon(service: ServiceView, handler: HandlerView) -> bool:
+    own = {name: value for name, value in handler.retry_policy.items() if value is not None}
+    policy = service.retry_policy | own
+    if (attempts := policy.get("max_attempts")) is None:
+        return False
+    pause_ms, total_ms = _duration_ms(policy["initial_interval"]), 0
+    pause_ms_max = _duration_ms(policy.get("max_interval")) or CUT_OFF_MS
+    for _ in range(attempts - 1):
+        if (total_ms := total_ms + max(pause_ms, 1)) >= CUT_OFF_MS:
+            return False
+        pause_ms = min(pause_ms * policy["exponentiation_factor"], pause_ms_max)
+    return True
 
 
 def _durations(service: ServiceView) -> dict[str, int]:

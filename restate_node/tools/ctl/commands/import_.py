@@ -111,10 +111,12 @@ async def import_(
 
 async def _import(session: Session, old: OldServer, spool: Spool, *, is_dry_run: bool) -> Report:
     from restate_node.tools.ctl.importing import run
+    from restate_node.tools.ctl.importing.source import read_registry
 
     await run.check_target(session.cluster)
     version, partitions = await run.check_source(old)
-    steps = shown.stop_steps(str(old.nodes.addresses[0]), partitions.count)
+    with_short_retries = read_registry(old.admin).with_short_retries()
+    steps = shown.stop_steps(str(old.nodes.addresses[0]), partitions.count, with_short_retries)
     if partitions.why_not_stopped and not is_dry_run:
         session.show("To stop the old server:", *steps)
         raise CtlError(f"the old server is not stopped: {partitions.why_not_stopped}")

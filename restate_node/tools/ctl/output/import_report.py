@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from restate_node.protocol.importing.refusals import Refusals
@@ -11,6 +11,7 @@ from restate_node.tools.ctl.output.render import Json, Table
 from restate_node.types.messages.imports import Digests
 
 SHOWN_NAMES_MAX: Final = 10
+_THROTTLE: Final = "RESTATE_WORKER__INVOKER__INVOCATION_THROTTLING"
 
 
 def counts_table(counts: Mapping[str, int]) -> Table:
@@ -48,15 +49,22 @@ def refusals_json(refusals: Refusals) -> Json:
     ]
 
 
-def stop_steps(node: str, partitions: int) -> list[str]:
+def stop_steps(node: str, partitions: int, with_short_retries: Sequence[str]) -> list[str]:
     """How to stop the old server, whose node has this address, and how to go back."""
     leadership = f"restatectl --addresses {node} partitions leadership"
+    silence, undo = "Let running steps end, and cut it off from its services.", ""
+    if with_short_retries:
+        silence = (
+            "Leave its services running: a cut-off would use up the attempts of "
+            f"{visible(', '.join(with_short_retries))}. Instead, restart all its nodes with "
+            f"{_THROTTLE}__RATE=1/h and {_THROTTLE}__CAPACITY=1, and keep these from now on."
+        )
+        undo = "restart it without these variables, and run "
     return [
-        "1. Keep clients away from its ingress. Let running steps end, and cut it off from its "
-        "services.",
+        f"1. Keep clients away from its ingress. {silence}",
         "2. After 10 seconds, run this command with --dry-run.",
         f"3. {leadership} freeze --reason import 0-{partitions - 1}",
         "4. Stop all its nodes with SIGTERM, and start them again.",
         "5. Run this command without --dry-run.",
-        f"To go back before `restatectl release`: {leadership} unfreeze 0-{partitions - 1}",
+        f"To go back before `restatectl release`: {undo}{leadership} unfreeze 0-{partitions - 1}",
     ]
