@@ -79,6 +79,10 @@ class CallFailed(CtlError):
         return self.status in ("FAILED_PRECONDITION", "OUT_OF_RANGE")
 
 
+class AnswerTooLarge(CallFailed):
+    """The answer is larger than a command holds in memory."""
+
+
 class StdoutClosed(Exception):
     """The reader of stdout has closed it, as `| head` does: stop, and exit with success."""
 

@@ -16,7 +16,8 @@ from restate_node.tools.ctl.client import node_client
 from restate_node.tools.ctl.errors import CtlError
 from restate_node.tools.ctl.output.sql_rows import read_answer
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryResponse
-from restate_node.wire.pb.methods import ClusterCtrlSvc
+from restate_node.wire.pb.methods import ClusterCtrlSvc, OperatorSvc
+from restate_node.wire.pb.operator_pb2 import AdminApiResponse
 from tests.tools.ctl.ctl_fake_node import FakeNode, Refusal, members
 
 MOMENT = datetime(2026, 1, 2, 3, 4, 5, 678_000, tzinfo=UTC)
@@ -141,6 +142,22 @@ def test_answers_are_bounded(
     with node(lambda _: pieces(stream(), 50)) as fake:
         assert ask(fake, "select 1") == 1
     assert "larger than 100 bytes: ask for less" in capsys.readouterr().err
+
+
+def test_too_much_state_names_the_export(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Goal: the refusal leads to all rows. How: the admin API answers above the limit."""
+
+    def refuse(_: Any) -> list[Any]:
+        raise Refusal(grpc.StatusCode.INTERNAL, "table 'restate.public.state' not found")
+
+    monkeypatch.setattr(node_client, "COLLECTED_BYTES_MAX", 100)
+    fake = node(refuse)
+    fake.on_stream(OperatorSvc.CallAdminApi, lambda _: [AdminApiResponse(piece=b" " * 200)])
+    with fake:
+        assert ask(fake, "select * from state") == 1
+    assert "ask for less, or export it with curl" in capsys.readouterr().err
 
 
 def test_noise_is_no_answer() -> None:

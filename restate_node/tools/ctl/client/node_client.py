@@ -25,6 +25,7 @@ from restate_node.tools.ctl.client.address import Address
 from restate_node.tools.ctl.errors import (
     CONNECTION_REFUSED,
     UNKNOWN_HOST,
+    AnswerTooLarge,
     CallFailed,
     CtlError,
     one_line,
@@ -147,7 +148,7 @@ class NodeClient:
                 left -= response.ByteSize()
                 if left < 0:
                     reason = f"the answer is larger than {COLLECTED_BYTES_MAX} bytes: ask for less"
-                    raise CallFailed(str(self.address), "RESOURCE_EXHAUSTED", reason)
+                    raise AnswerTooLarge(str(self.address), "RESOURCE_EXHAUSTED", reason)
         return found
 
     async def follow(

@@ -15,7 +15,7 @@ from restate_node.installation import Extra
 from restate_node.tools.ctl.command import Session, command, single
 from restate_node.tools.ctl.commands.invocations import selection
 from restate_node.tools.ctl.commands.invocations.selection import Row
-from restate_node.tools.ctl.errors import CtlError
+from restate_node.tools.ctl.errors import AnswerTooLarge, CtlError
 from restate_node.tools.ctl.output.render import Block, Report
 from restate_node.types.introspection import USER_TABLES
 from restate_node.types.nodes import Role
@@ -25,6 +25,7 @@ from restate_node.wire.pb.methods import ClusterCtrlSvc
 app = single()
 _MISSING_TABLE: Final = re.compile(r"table 'restate\.public\.([^']*)' not found")
 _SHOW_TABLES: Final = re.compile(r"\s*show\s+tables[\s;]*", re.IGNORECASE)
+_EXPORT: Final = "export it with curl, as `restatectl docs operations` says under Exports"
 
 
 @command(app, "sql")
@@ -93,6 +94,8 @@ async def _of_admin_api(session: Session, query: str) -> list[Row]:
     try:
         return await selection.query(session, query, "the query has failed")
     except CtlError as error:
+        if isinstance(error.__context__, AnswerTooLarge):
+            raise CtlError(f"{error}, or {_EXPORT}") from None
         if (missing := _MISSING_TABLE.search(str(error))) is None:
             raise
         advice = "a query reads either the cluster's tables or those of the admin API"
