@@ -26,9 +26,9 @@ FROZEN = {
     "reaper": "fork",
     "reaper_client": "start_helper",
     "recycling": "limit_max_requests max_requests",
-    "server_stops": "run shutdown shutdown wait_for_shutdown",
+    "server_stops": "atexit run shutdown shutdown wait_for_shutdown",
     "temporary_worker": "_initializing fork signal signal signal signal",
-    "web_servers": "atexit post_fork_hook signal wsgi",
+    "web_servers": "post_fork_hook signal wsgi",
     "witness": "fork signal",
     "witness_client": "register_at_fork start_helper",
     "steps.loop_hooks": "run_in_executor run_in_executor run_sync_in_worker_thread "

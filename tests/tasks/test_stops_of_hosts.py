@@ -155,10 +155,11 @@ async def test_a_web_server_waits_for_its_job(home: Path, host: str) -> None:
 
 @pytest.mark.medium
 @pytest.mark.slow_after(1)
-@pytest.mark.parametrize("host", [one for one in WAITING if "uwsgi" not in one and "." not in one])
+@pytest.mark.parametrize("host", [one for one in WAITING if "." not in one])
 async def test_an_error_during_that_wait_is_the_jobs_own(home: Path, host: str) -> None:
     """Goal: a job without retries does not run again. How: it raises while the stop waits."""
-    async with serving(home, WAITING[host]) as server:
+    program = install_uwsgi(home / "uwsgi") if "uwsgi" in host else sys.executable
+    async with serving(home, WAITING[host], program) as server:
         server.terminate()
         await server.stdout.readuntil(b"the stop waits up to")
         (home / "raise").touch()

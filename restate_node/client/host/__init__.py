@@ -18,10 +18,9 @@ Patches:
     django_connections  the health check of a connection: a step is no request, so Django would keep
                         a dead one
     recycling           gunicorn's `max_requests`: a worker that waits for a step serves no pages
-    web_servers         gunicorn's `wsgi` and uWSGI's `post_fork_hook`: workers link after the fork.
-                        uWSGI's `atexit`: its gevent loop skips Python's exit hooks
-    server_stops        uvicorn's `shutdown`, Hypercorn's lifespan and the `run` of gunicorn's
-                        worker: jobs end before the application does, so their errors are their own
+    web_servers         gunicorn's `wsgi` and uWSGI's `post_fork_hook`: workers link after the fork
+    server_stops        uvicorn's `shutdown`, Hypercorn's lifespan, the `run` of gunicorn's worker,
+                        uWSGI's `atexit`: jobs end before the application, so errors are their own
     temporary_worker    the master's open imports, in its fork: they never end there
     loop_thread         greenlet's trace: under gevent, Django must not see our loop as running
 

@@ -2,8 +2,8 @@
 
     signal ─▶ the last request ─▶ running steps end ─▶ the lifespan ends, or the program
 
-Until then, the application has closed nothing that a job uses, so a job's error is its own. No
-server has a hook at that point, so this module wraps the method that follows it, or precedes it.
+Until then, the application has closed nothing that a job uses, so a job's error is its own. Only
+uWSGI has a hook at that point. For the others, this module wraps the method before or after it.
 A link that is opened outside of these servers ends with its block or its program.
 """
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import inspect
+import sys
 import traceback
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
@@ -20,6 +21,8 @@ from weakref import WeakKeyDictionary
 
 from restate_node.client.connection.reconnecting_client import ReconnectingClient
 from restate_node.client.host.graceful_shutdown import interruptible, own_links
+from restate_node.client.host.request_waits import WebServer
+from restate_node.client.host.web_servers import is_uwsgi_master
 
 _WSGI_WORKERS: Final = ("sync", "gthread", "ggevent")
 """The modules of gunicorn whose workers run no lifespan."""
@@ -76,6 +79,8 @@ def _server_of(servers: Mapping[str, Any]) -> tuple[Any, Any]:
     worker = servers.get("gunicorn")
     if type(worker).__module__.removeprefix("gunicorn.workers.") in _WSGI_WORKERS:
         return (None if getattr(worker, "booted", True) else worker), _wrap_gunicorn
+    if hasattr(uwsgi := sys.modules.get("uwsgi"), "worker_id") and not is_uwsgi_master():
+        return uwsgi, _wrap_uwsgi
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_globals.get("__name__") == "hypercorn.asyncio.lifespan":
             lifespan = frame.f_locals.get("self")
@@ -122,3 +127,17 @@ def _wrap_gunicorn(worker: Any, stop: _Stop) -> None:
                 concurrent.futures.wait(stop.begin())
 
     worker.run = run_and_end_steps
+
+
+def _wrap_uwsgi(uwsgi: Any, stop: _Stop) -> None:
+    """uWSGI calls its `atexit` before Python's exit hooks, which its gevent loop even skips."""
+    former = getattr(uwsgi, "atexit", None)
+
+    def end_steps_first() -> None:
+        WebServer.is_program_ending = True
+        with stop.running(), interruptible():
+            concurrent.futures.wait(stop.begin())
+        if former is not None:
+            former()
+
+    uwsgi.atexit = end_steps_first
