@@ -68,6 +68,8 @@ def test_the_right_rows(rest: str, numbers: list[int]) -> None:
         ("select distinct on (j->'f') n from t where n < 6 order by j->'f', a desc", [5, 4]),
         ("select interval '25 hours' > interval '1 day'", [True]),
         ("select interval '1 day'", ["1 days"]),
+        ("select extract(minute from d) / 60 from t where n = 7", [0]),
+        ("select extract(minute from d) / 60.0 from t where n = 7", [8 / 60]),
     ],
 )
 def test_the_right_values(sql: str, values: list[Any]) -> None:
