@@ -15,6 +15,7 @@ from restate_node.protocol.importing.refusals import Cause
 from restate_node.protocol.importing.validation import objection
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.value_table import large_value_in, pieces_of
+from restate_node.roles.worker.queries.invocation_rows import _invoked_as
 from restate_node.types import wal
 from restate_node.types.execution.imports import ImportedEntry, ImportedStage
 from restate_node.types.execution.invocations import Failure, Success, id_text, partition_key_of_id
@@ -125,6 +126,27 @@ def test_each_wait_ends_here(scope):
         assert {ledger.stage(one) for one in woken} == {Stage.SUSPENDED}
         cause()
         assert {ledger.stage(one) for one in woken} == {Stage.INVOKED}
+
+
+@pytest.mark.parametrize("status", ["invoked", "completed"])
+@pytest.mark.parametrize(
+    ("of_caller", "of_callee", "wanted"),
+    [
+        ({"waits": True}, {}, "call"),
+        ({"waits": False}, {}, "send"),
+        (None, {"scheduled_start_at": 5}, "send"),
+        (None, {}, "call"),
+    ],
+)
+def test_a_callee_keeps_how_it_was_invoked(status, of_caller, of_callee, wanted):
+    """Goal: no bulk restart takes a callee beside its caller. How: callers that have failed."""
+    old, failed = OldServer(), {"completion_failure": "[500] no"}
+    creator = {"invoked_by_id": id_text(old.id_of(GREET, 2)), "invoked_by_target": "Greeter/greet"}
+    columns = creator | of_callee | (failed if status == "completed" else {})
+    callee = old.add(GREET, status, invoked_by="service", **columns)
+    if of_caller is not None:
+        old.add(GREET, "completed", *calling(callee, **of_caller), **failed)
+    assert _invoked_as(imported(old).find(callee).caller) == wanted
 
 
 def test_a_result_expires_when_it_would_have():

@@ -58,6 +58,10 @@ class Traffic:
         default_factory=list[tuple[RawInvocationId, int]]
     )
     """The calls without an answer, each with its time."""
+    calls: list[tuple[RawInvocationId, int | None]] = field(
+        default_factory=list[tuple[RawInvocationId, int | None]]
+    )
+    """All calls, each with its completion id. A one-way call has none."""
     signals_sent: list[tuple[RawInvocationId, bytes, int]] = field(
         default_factory=list[tuple[RawInvocationId, bytes, int]]
     )
@@ -76,8 +80,9 @@ def traffic_of(codec: JournalCodec, journal: list[JournalRow]) -> Traffic:
         if is_command(entry.kind):
             found.last_command_ms = row.at_ms
         if entry.kind in _CALLS and isinstance(call := codec.meaning(entry), does.Call):
+            found.calls.append((callee := _callee(codec, call, answers), call.completion))
             if call.completion not in answers:
-                found.callees.append((_callee(codec, call, answers), row.at_ms))
+                found.callees.append((callee, row.at_ms))
         elif entry.kind in _SIGNALS and isinstance(sent := codec.meaning(entry), does.SendSignal):
             signal = _signal(sent.signal, sent.outcome)
             found.signals_sent.append((sent.invocation, signal, row.at_ms))

@@ -78,6 +78,8 @@ class Surroundings(NamedTuple):
     awaiters: tuple[Awaiter, ...] = ()
     saved_result: Outcome | None = None
     """What a dry run has read at the ingress."""
+    creator: Caller | None = None
+    """The call that has created it, if a journal still has that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +113,7 @@ class Translator:
             awaiting = await_point_in(row.suspended_waiting_future_json or "")
             if self._is_runnable(awaiting, journal):
                 stage, awaiting = ImportedStage.RUNNING, None
-        caller, waiters = self._callers(row, target, around.awaiters)
+        caller, waiters = self._callers(row, target, around)
         call = Invocation(
             invocation,
             target,
@@ -189,12 +191,12 @@ class Translator:
         return None if version is None else PinnedDeployment(deployment, version)
 
     def _callers(
-        self, row: SourceInvocation, target: Target, awaiters: tuple[Awaiter, ...]
+        self, row: SourceInvocation, target: Target, around: Surroundings
     ) -> tuple[Caller | None, tuple[ImportedWaiter, ...]]:
         """The invocation that has created this one, and the others that wait for it."""
         creator = parse_id_text(row.invoked_by_id) if row.invoked_by_id else None
         caller, waiters = None, list[ImportedWaiter]()
-        for one, is_call in awaiters:
+        for one, is_call in around.awaiters:
             assert one.completion is not None and one.waiter_seed is not None, "it waits"
             if is_call and caller is None and one.invocation == creator:
                 caller = one
@@ -203,11 +205,15 @@ class Translator:
             else:
                 waiter = ImportedWaiter(one.invocation, one.completion, is_call, one.waiter_seed)
                 waiters.append(waiter)
+        caller = caller or around.creator
         if caller is None and creator is not None:
             service, _, rest = (row.invoked_by_target or "").partition("/")
             key, _, handler = rest.rpartition("/")
             if (kind := self.registry.kind_of(None, service, handler)) is not None:
-                caller = Caller(creator, Target(kind, service, handler, key))
+                # Only a send has a delay. Any other may have been awaited, so it counts as a call,
+                # which no filter restarts. No run has the seed 0, so its answer is dropped.
+                completion = 0 if row.scheduled_start_at is None else None
+                caller = Caller(creator, Target(kind, service, handler, key), completion, 0)
         return caller, tuple(waiters)
 
     def _outcome(

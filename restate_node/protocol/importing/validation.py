@@ -104,8 +104,7 @@ def _check_status(call: Invocation, status: ImportedStatus, entries: int) -> Non
     _require(has_ended == (status.completed_at_ms is not None), "only an ended one has an end")
     if has_ended:
         _require(status.outcome is not None, "an ended invocation has an outcome")
-        is_awaited = status.waiters or (call.caller and call.caller.completion is not None)
-        _require(not is_awaited, "nobody waits for an ended invocation")
+        _require(not status.waiters, "nobody waits for an ended invocation")
     elif pinned is not None:
         _require(pinned.protocol_version in PROTOCOL_VERSIONS, "the protocol is not 5, 6 or 7")
     is_due_known = stage is not ImportedStage.SCHEDULED or call.start_at_ms is not None

@@ -168,12 +168,13 @@ class Planner:
         spool.add_sent(invocation, traffic, row.completed_at if is_killed else None)
         for name, failure in traffic.rejections.items():
             spool.add_promise(owner, name, failure, None)
+        target = self._translator.target(invocation, row)
+        seed = self._translator.seed(invocation, row, len(journal))
+        spool.add_calls((to, Caller(invocation, target, at, seed)) for to, at in traffic.calls)
         if row.has_ended:
             return traffic.last_command_ms
         for _, name in traffic.promises:
             spool.add_promise(owner, name, None, invocation)
-        target = self._translator.target(invocation, row)
-        seed = self._translator.seed(invocation, row, len(journal))
         for callee, completion, is_call in traffic.waits:
             spool.add_wait(callee, Caller(invocation, target, completion, seed), is_call=is_call)
         return traffic.last_command_ms
@@ -191,6 +192,7 @@ class Planner:
         else:
             awaiters = self._spool.awaiters(invocation)
             around = Surroundings(bool(holds_key), bool(is_overtaken), is_paused, awaiters)
+        around = around._replace(creator=self._spool.creator(invocation, row))
         if len(journal) > 1 and not row.has_ended:
             traffic = traffic_of(codec, journal)
         command = self._translator.command(invocation, row, journal, traffic, around)

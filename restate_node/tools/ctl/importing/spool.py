@@ -39,6 +39,7 @@ CREATE TABLE read_again (id, changes);
 CREATE TABLE entries (id, number, kind, payload, at_ms);
 CREATE TABLE places (id, queue, holds_key, is_delayed, run_at, number);
 CREATE TABLE waits (callee, waiter, is_call, caller);
+CREATE TABLE calls (callee, sender, caller);
 CREATE TABLE callees (callee, sender, at_ms, is_killed);
 CREATE TABLE signals_sent (receiver, signal, sender, at_ms);
 CREATE TABLE signals_received (receiver, signal);
@@ -55,6 +56,7 @@ CREATE INDEX places_by_queue ON places (queue, run_at, number) WHERE NOT is_dela
 """
 _TRAFFIC_INDEXES: Final = """
 CREATE INDEX waits_by_callee ON waits (callee);
+CREATE INDEX calls_by_callee ON calls (callee, sender);
 CREATE INDEX signals_by_receiver ON signals_received (receiver, signal);
 """
 _INVOCATIONS: Final = """
@@ -174,6 +176,9 @@ class Spool:
             calls = (wait.callee for wait in traffic.waits if wait.is_call)
             self._insert("callees", [(one, sender, killed_at_ms, True) for one in calls])
 
+    def add_calls(self, calls: Iterable[tuple[RawInvocationId, Caller]]) -> None:
+        self._insert("calls", [(callee, one.invocation, _encode(one)) for callee, one in calls])
+
     def add_wait(self, callee: RawInvocationId, caller: Caller, *, is_call: bool) -> None:
         self._insert("waits", [(callee, caller.invocation, is_call, _encode(caller))])
 
@@ -192,6 +197,14 @@ class Spool:
             Awaiter(msgspec.msgpack.decode(caller, type=Caller), bool(is_call))
             for caller, is_call in self._execute(query, (callee,))
         )
+
+    def creator(self, callee: RawInvocationId, row: SourceInvocation) -> Caller | None:
+        """The call that has created this invocation, if a journal still has it."""
+        if not row.invoked_by_id:
+            return None
+        query = "SELECT caller FROM calls WHERE callee = ? AND sender = ? ORDER BY rowid"
+        found = self._execute(query, (callee, _raw_id(row.invoked_by_id))).fetchone()
+        return found and msgspec.msgpack.decode(found[0], type=Caller)
 
     def promise(self, owner: Owner, name: str) -> tuple[Failure | None, RawInvocationId | None]:
         """The failure of a promise in a journal, and an invocation that still waits for it."""
