@@ -102,6 +102,15 @@ def test_a_queue_keeps_its_order():
     assert ledger.stage(later) is Stage.SCHEDULED
 
 
+def test_a_scope_keeps_its_order_after_failed_attempts():
+    """Goal: the cut-off, in which each waiting call fails, changes no order. How: other rows."""
+    old, greet = OldServer(), replace(GREET, scope="acme")
+    due = old.add(greet, "invoked", place=(False, False, 10, 1), scheduled_start_at=NOW_MS + 1)
+    second = old.add(greet, "invoked", place=(False, False, 20, 3))
+    first = old.add(greet, "invoked", place=(False, False, 30, 2))
+    assert [command.invocation.id for _, command in old.plan()[1]] == [first, second, due]
+
+
 @pytest.mark.parametrize("scope", [None, "acme"])
 def test_each_wait_ends_here(scope):
     """Goal: a suspended handler wakes by its cause, and no sooner. How: one of each kind."""

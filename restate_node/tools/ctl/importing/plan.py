@@ -206,7 +206,10 @@ class Planner:
             raise Refused(Cause.UNREADABLE, "it waits, but is in no queue")
         order, line = (_OTHERS, 0, 0), None
         if stage.is_in_flight or stage is ImportedStage.QUEUED:
-            order = (_HOLDERS, 0, 0) if stage.is_in_flight else (_QUEUED, run_at or 0, number)
+            order = (_QUEUED, run_at or 0, number)
+            if stage.is_in_flight:
+                # In a cut-off, each call that waits for a slot begins, and fails.
+                order = (_HOLDERS, max(row.created_at, row.scheduled_start_at or 0), number)
             line = (target.service, target.key, target.scope) if target.kind.is_exclusive else None
         self._add(order, line, partition_key_of_id(invocation), command)
 
