@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from restate_node.protocol.importing import admission, registry, seeds
+from restate_node.protocol.importing import admission, outboxes, registry, seeds
 from restate_node.protocol.importing.admission import ImportProgress, SourceReplica
 from restate_node.protocol.importing.source_rows import await_point_in, entry_kind, failure_in
 from restate_node.sim.importing.run import run_seed
@@ -129,6 +129,14 @@ def test_no_cut_off_uses_up_attempts(of_service, of_handler, is_throttled):
         is_throttled,
         not is_throttled,
     )
+
+
+@pytest.mark.parametrize(
+    ("last_arrival_ms", "until_ms"), [(None, 50_000), (55_000, 50_000), (59_900, None)]
+)
+def test_an_outbox_that_still_drains_is_not_empty(last_arrival_ms, until_ms):
+    """Goal: no backlog counts as delivered. How: the last arrival before a dry run ends."""
+    assert outboxes.delivered_until_ms(60_000, last_arrival_ms) == until_ms
 
 
 @pytest.mark.medium

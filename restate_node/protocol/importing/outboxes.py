@@ -10,7 +10,7 @@ A journal says what its invocation has sent, and the receiver's rows say whether
     waits for anything else           never, except for steps, sleeps and open promises
 
 A callee may also have ended and expired. So a message that needs no answer counts as delivered if a
-dry run has seen all leaders at work `DELIVERY_MS` after it was sent.
+dry run has seen all leaders at work `DELIVERY_MS` after it was sent, and no call still arriving.
 
 Driven by `tools.ctl.importing.plan`.
 """
@@ -33,6 +33,8 @@ from restate_node.types.execution.invocations import Failure, Outcome, RawInvoca
 from restate_node.types.execution.journal import Entry, MessageType, NotificationId, is_command
 
 DELIVERY_MS: Final = 10_000
+QUIET_MS: Final = 5_000
+"""An outbox with a backlog delivers a message at least this often."""
 _SIGNALS: Final = (MessageType.SEND_SIGNAL_COMMAND, MessageType.COMPLETE_AWAKEABLE_COMMAND)
 _CALLS: Final = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
 
@@ -69,6 +71,12 @@ class Traffic:
     rejections: dict[str, Failure] = field(default_factory=dict[str, Failure])
     """The promises that it has rejected. Only a journal has the metadata of their failures."""
     last_command_ms: int = 0
+
+
+def delivered_until_ms(now_ms: int, last_arrival_ms: int | None) -> int | None:
+    """Up to when a working server has delivered all messages. None if calls still arrive."""
+    is_quiet = last_arrival_ms is None or last_arrival_ms + QUIET_MS <= now_ms
+    return now_ms - DELIVERY_MS if is_quiet else None
 
 
 def traffic_of(codec: JournalCodec, journal: list[JournalRow]) -> Traffic:

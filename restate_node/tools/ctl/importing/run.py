@@ -26,7 +26,7 @@ from restate_node.protocol.importing.admission import (
     target_objection,
 )
 from restate_node.protocol.importing.digests import INVOCATIONS, PROMISES, STATE
-from restate_node.protocol.importing.outboxes import DELIVERY_MS
+from restate_node.protocol.importing.outboxes import delivered_until_ms
 from restate_node.protocol.importing.refusals import Cause, Refusals
 from restate_node.protocol.importing.registry import DeploymentView, SourceRegistry
 from restate_node.protocol.importing.translation import Translator
@@ -63,6 +63,13 @@ from restate_node.wire import journal_codec
 from restate_node.wire.metadata_keys import RULE_BOOK_KEY
 
 _MARK = "SELECT count(*), sum(journal_size), max(modified_at) FROM sys_invocation_status"
+_LAST_ARRIVAL = (
+    "SELECT now(), max(created_at) FROM sys_invocation_status WHERE invoked_by = 'service'"
+)
+_STILL_ARRIVING = (
+    "Calls between handlers still arrive, so the outboxes may have more. Before you freeze the old "
+    "server, repeat the dry run until it ends without this note"
+)
 _PINNED = (
     "SELECT DISTINCT pinned_deployment_id FROM sys_invocation_status WHERE status <> 'completed'"
 )
@@ -141,6 +148,7 @@ async def make_plan(
     mark, registry = admin.rows(_MARK), read_registry(admin)
     fingerprint = str((await old.nodes.nodes_configuration()).cluster_fingerprint)
     saved = DryRunFile(old.dry_run_file, fingerprint, may_create=before.is_working)
+    notes: list[str] = []
     try:
         translator = Translator(journal_codec, registry, before.unique_seeds)
         planner = Planner(admin, spool, saved, translator, is_stopped=is_stopped)
@@ -148,9 +156,11 @@ async def make_plan(
         if before.is_working:
             port = urlsplit(version.ingress_endpoint or "").port or 8080
             await planner.save_results(old.ingress(port))
-            [(now_ns,)] = admin.rows("SELECT now()")
-            if (await read_partitions(old.nodes)).is_working:
-                saved.save_delivery(now_ns // 1_000_000 - DELIVERY_MS)
+            [(now_ns, arrived_ms)] = admin.rows(_LAST_ARRIVAL)
+            if (until_ms := delivered_until_ms(now_ns // 1_000_000, arrived_ms)) is None:
+                notes.append(_STILL_ARRIVING)
+            elif (await read_partitions(old.nodes)).is_working:
+                saved.save_delivery(until_ms)
         await planner.translate()
     finally:
         saved.close()
@@ -158,7 +168,8 @@ async def make_plan(
     for subscription in read_subscriptions(admin):
         refusals.add(Cause.SUBSCRIPTION, subscription)
     pinned = [one for (one,) in admin.rows(_PINNED)]
-    usable, notes = await deployments.rehearse(cluster, registry, pinned, refusals)
+    usable, of_deployments = await deployments.rehearse(cluster, registry, pinned, refusals)
+    notes += of_deployments
     if planner.bare_rejections:
         notes.append(
             f"Rejected promises whose journals have expired: {planner.bare_rejections}. They keep "
