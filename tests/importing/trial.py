@@ -178,6 +178,7 @@ class Trial:
         without_file = self.importing(node, "--dry-run-file", "missing.db")
         assert without_file.code == 1
         assert f"{self.ids['bare']} (Order/bare/run)" in without_file.out
+        assert "missing.db does not exist" in without_file.out
         for _ in range(2):
             assert self.importing(node).code == 0
         assert self.statuses(node.admin) == wanted

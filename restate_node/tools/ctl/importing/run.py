@@ -170,6 +170,11 @@ async def make_plan(
     pinned = [one for (one,) in admin.rows(_PINNED)]
     usable, of_deployments = await deployments.rehearse(cluster, registry, pinned, refusals)
     notes += of_deployments
+    if is_stopped and refusals.counts and not old.dry_run_file.exists():
+        notes.append(
+            f"{old.dry_run_file} does not exist. If a dry run has written it elsewhere, name it "
+            "with --dry-run-file before you unfreeze the old server"
+        )
     if planner.bare_rejections:
         notes.append(
             f"Rejected promises whose journals have expired: {planner.bare_rejections}. They keep "
