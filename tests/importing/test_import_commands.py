@@ -70,7 +70,7 @@ def test_records_need_their_hold_and_a_release_needs_the_proof(node, tmp_path):
     def importing():
         return node.ctl("import", "--from", node.admin, "--from-node", node.address).refused()
 
-    assert "is a node of restate-node" in importing()
+    assert "--from is a node of restate-node" in importing()
     assert send(1) == 409
     node.ctl_json("hold")
     since_ms = node.ctl_json("metadata", "get", "-k", "nodes_config")["held_since_ms"]

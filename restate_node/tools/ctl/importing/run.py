@@ -129,13 +129,18 @@ async def check_target(cluster: ClusterClient) -> None:
 async def check_source(old: OldServer) -> tuple[Version, SourcePartitions]:
     """The old server's release and partitions. Raises CtlError if it cannot be imported."""
     version = old.admin.get("/version", Version)
+    if version.restate_node_version is not None:
+        raise CtlError(
+            "--from is a node of restate-node: name the admin API of Restate's server. To move "
+            "between clusters of restate-node, restore a backup"
+        )
     if reason := release_objection(version.version):
         raise CtlError(reason)
     partitions = await read_partitions(old.nodes)
     if cluster_format(await old.nodes.nodes_configuration()) != Format.FIRST:
         raise CtlError(
             f"{old.nodes.addresses[0]} is a node of restate-node: name a node of Restate's server "
-            "with --from-node. To move between clusters of restate-node, restore a backup"
+            "with --from-node"
         )
     return version, partitions
 

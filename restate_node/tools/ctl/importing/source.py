@@ -139,6 +139,7 @@ class Version(msgspec.Struct):
 
     version: str
     ingress_endpoint: str | None = None
+    restate_node_version: str | None = None
 
 
 class _Named(msgspec.Struct):
