@@ -137,14 +137,16 @@ def test_each_wait_ends_here(scope):
         assert {ledger.stage(one) for one in woken} == {Stage.INVOKED}
 
 
-@pytest.mark.parametrize("status", ["invoked", "completed"])
 @pytest.mark.parametrize(
-    ("of_caller", "of_callee", "wanted"),
+    ("status", "of_caller", "of_callee", "wanted"),
     [
-        ({"waits": True}, {}, "call"),
-        ({"waits": False}, {}, "send"),
-        (None, {"scheduled_start_at": 5}, "send"),
-        (None, {}, "call"),
+        ("invoked", {"waits": True}, {}, "call"),
+        ("invoked", {"waits": False}, {}, "send"),
+        ("invoked", None, {}, "send"),
+        ("completed", {"waits": True}, {}, "call"),
+        ("completed", {"waits": False}, {}, "send"),
+        ("completed", None, {"scheduled_start_at": 5}, "send"),
+        ("completed", None, {}, "call"),
     ],
 )
 def test_a_callee_keeps_how_it_was_invoked(status, of_caller, of_callee, wanted):

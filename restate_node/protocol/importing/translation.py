@@ -210,9 +210,9 @@ class Translator:
             service, _, rest = (row.invoked_by_target or "").partition("/")
             key, _, handler = rest.rpartition("/")
             if (kind := self.registry.kind_of(None, service, handler)) is not None:
-                # Only a send has a delay. Any other may have been awaited, so it counts as a call,
-                # which no filter restarts. No run has the seed 0, so its answer is dropped.
-                completion = 0 if row.scheduled_start_at is None else None
+                # One that has ended without a delay may have been awaited. So it counts as a call,
+                # which no filter restarts. No run has the seed 0, so a later answer is dropped.
+                completion = 0 if row.has_ended and row.scheduled_start_at is None else None
                 caller = Caller(creator, Target(kind, service, handler, key), completion, 0)
         return caller, tuple(waiters)
 
