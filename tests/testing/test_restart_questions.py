@@ -10,6 +10,7 @@ from restate_node.types.execution.invocation_filters import Selection
 from tests.testing.careful_operator import RESTART, RETRY, answer, run_batch
 from tests.testing.test_runs_of_one_key import (
     APP,
+    DAY,
     HOUR,
     OVER,
     approved_child,
@@ -152,6 +153,16 @@ async def test_a_purged_child_may_keep_its_promise(restate, action, yes, given, 
     await restate.call("Order/child/paid", "receipt")
     await answer(restate, action, sent.id, f"{yes}, and {given}")
     assert await sent.attach() == expected and done["charge"] == 2
+
+
+@pytest.mark.parametrize(("action", "yes"), [(RETRY, OVER), (RESTART, "Yes, purge them first")])
+async def test_a_purged_child_may_keep_an_early_promise(restate, action, yes) -> None:
+    """Goal: nor is an approval lost that came after the child had lost its key."""
+    sent = await failed(restate, approved_child)
+    await restate.time.advance(2 * DAY)
+    await restate.call("Order/child/paid", "receipt")
+    await answer(restate, action, sent.id, f"{yes}, and keep")
+    assert await sent.attach() == "receipt"
 
 
 async def test_a_restart_waits_for_the_hook(restate: Cluster) -> None:
