@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from restate_node.protocol.invocation import retry_questions as questions
+from restate_node.protocol.invocation.call_chains import ChainRow
 from restate_node.testing import Cluster
-from restate_node.types.execution.batches import BatchRequest
+from restate_node.types.execution.batches import BatchRequest, Question
 from restate_node.types.execution.invocation_filters import Selection
 from tests.testing.careful_operator import RESTART, RETRY, answer, run_batch
 from tests.testing.test_runs_of_one_key import (
@@ -163,6 +165,20 @@ async def test_a_purged_child_may_keep_an_early_promise(restate, action, yes) ->
     await restate.call("Order/child/paid", "receipt")
     await answer(restate, action, sent.id, f"{yes}, and keep")
     assert await sent.attach() == "receipt"
+
+
+def test_a_merged_purge_keeps_the_promises_of_all() -> None:
+    """Goal: also those that the answer does not show."""
+
+    def asked(id: str) -> Question:
+        child, restart = ChainRow(f"{id}-child", "completed"), questions.restart_of([id])
+        return Question(
+            (id,), "", (*questions.after_purge("Yes", [child], [*"abcde", id], restart),)
+        )
+
+    [question] = questions.merged([asked("x"), asked("y")])
+    deleting, keeping = (choice.requests[0].retry.keep for choice in question.choices)
+    assert (deleting, keeping) == ((), (*"abcdexy",))
 
 
 async def test_a_restart_waits_for_the_hook(restate: Cluster) -> None:
