@@ -17,6 +17,7 @@ from tests.testing.test_runs_of_one_key import (
     OVER,
     approved_child,
     calls_send_refund,
+    calls_watched,
     done,
     failed,
     keyed_charge,
@@ -181,9 +182,10 @@ def test_a_merged_purge_keeps_the_promises_of_all() -> None:
     assert (deleting, keeping) == ((), (*"abcdexy",))
 
 
-async def test_a_restart_waits_for_the_hook(restate: Cluster) -> None:
-    """Goal: a refund by a hook does not land after the new run."""
-    sent = await failed(restate, "Watched/plain")
+@pytest.mark.parametrize("shape", ["Watched/plain", calls_watched])
+async def test_a_restart_waits_for_the_hook(restate: Cluster, shape) -> None:
+    """Goal: a refund by a hook, also by that of a callee, does not land after the new run."""
+    sent = await failed(restate, shape)
     await restate.time.advance(1)
     [refusal] = (await run_batch(restate, BatchRequest(RESTART, Selection((sent.id,))))).refusals
     assert "wait for its call" in refusal.error and "'Bank/page'" in refusal.error

@@ -111,6 +111,10 @@ async def approved_saga(ctx) -> str:
     return await promise(ctx)
 
 
+async def calls_watched(ctx) -> None:
+    await ctx.generic_call("Watched", "plain", b"")
+
+
 async def attaches(ctx) -> None:
     await step(ctx, "charge")
     try:
