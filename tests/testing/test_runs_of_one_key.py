@@ -12,8 +12,9 @@ import restate as sdk
 from restate_node.protocol import cluster_format
 from restate_node.roles.worker.leader.outbox import Outbox
 from restate_node.testing import Cluster, HandlerFailed, Invocation, NotFound, NotPossible
-from restate_node.types.execution.batches import BatchRequest
+from restate_node.types.execution.batches import BatchAction, BatchRequest
 from restate_node.types.execution.invocation_filters import Selection
+from restate_node.types.execution.retries import RetryTerms
 from tests.testing.careful_operator import RESTART, RETRY, answer, run_batch
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
@@ -543,6 +544,15 @@ class TestBesideAnOldNode:
     @pytest.fixture(autouse=True)
     def old_format(self, monkeypatch) -> None:
         monkeypatch.setattr(cluster_format, "cluster_format", lambda _: 13)
+
+    async def test_a_purge_that_cannot_keep_a_promise_is_refused(self, restate: Cluster) -> None:
+        """Goal: `--keep` is never ignored."""
+        sent = await failed(restate, promise, "check")
+        await restate.call("Order/a/paid", "receipt")
+        terms = RetryTerms(keep=("paid",))
+        purge = BatchRequest(BatchAction.PURGE, Selection((sent.id,)), retry=terms)
+        [refusal] = (await run_batch(restate, purge)).refusals
+        assert "all nodes are upgraded" in refusal.error
 
     async def test_no_run_gets_a_tag(self, restate: Cluster) -> None:
         """Goal: an old leader would not send it."""
