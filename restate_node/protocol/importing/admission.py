@@ -82,7 +82,7 @@ def why_not_stopped(
             for one in own
         )
         if is_behind or len({one.applied_log_lsn for one in own}) != 1:
-            return f"partition {partition} has not applied its whole log yet"
+            return f"partition {partition} has not applied its whole log yet: try again in a moment"
     return None
 
 

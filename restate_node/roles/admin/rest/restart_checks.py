@@ -36,11 +36,13 @@ def check_events(restart: BatchRequest, events: Sequence[ChainRow]) -> None:
 
 async def kept_by_purge(controls: InvocationControl, id: str, terms: RetryTerms) -> tuple[str, ...]:
     """The promises that a purge leaves to the next run. Raises ApiError and LeaderTimeout."""
-    if terms.keep and not controls.may_write(Feature.OWN_RUNS):
+    if not terms.keep:
+        return ()
+    if not controls.may_write(Feature.OWN_RUNS):
         raise ApiError(
             409, f"{id} is not purged: promises are kept only when all nodes are upgraded"
         )
-    row = await read_row(controls, id) if terms.keep else None
+    row = await read_row(controls, id)
     unread = await unread_promises(controls, [row] if row else [])
     return tuple(name for name in unread if name in terms.keep)
 

@@ -139,6 +139,9 @@ class RecordFormatter:
             case dict() if name == "open":  # the commands of a retry, by their entry
                 commands = cast("Mapping[int, Any]", value).items()
                 return [{"entry": entry, "call": self._value("", call)} for entry, call in commands]
+            case dict() if name == "promises":
+                outcomes = cast("Mapping[str, Any]", value).items()
+                return [{"key": key, "outcome": self._value("", one)} for key, one in outcomes]
             case dict():  # the state of a key, whose names must not count as those of fields
                 state = cast("Mapping[str, bytes]", value)
                 return [{"key": key} | self._content(content) for key, content in state.items()]
