@@ -169,6 +169,28 @@ async def test_an_error_during_that_wait_is_the_jobs_own(home: Path, host: str) 
     assert (await job.astatus(), whole_lines(home / "ledger")) == ("failed", ["start", "end"])
 
 
+def signal_masks(pid: int) -> dict[int, int]:
+    """The signals that each thread of the process blocks."""
+    return {
+        int(one.parent.name): int(one.read_text().partition("SigBlk:")[2].split()[0], 16)
+        for one in Path(f"/proc/{pid}/task").glob("*/status")
+    }
+
+
+@pytest.mark.slow
+async def test_only_the_main_thread_of_uwsgi_takes_its_stop(home: Path) -> None:
+    """Goal: the worker does not exit in a step's thread. How: read the threads' signal masks."""
+    async with serving(home, UWSGI, install_uwsgi(home / "uwsgi")) as server:
+        children = psutil.Process(server.pid).children()
+        worker = max(
+            (one for one in children if one.name() == "uwsgi"), key=lambda one: one.num_threads()
+        )
+        masks = signal_masks(worker.pid)
+        (home / "go").touch()
+    assert len(masks) > 1
+    assert [one for one, mask in masks.items() if not mask >> signal.SIGHUP - 1 & 1] == [worker.pid]
+
+
 @pytest.mark.medium
 @pytest.mark.slow_after(1)
 @pytest.mark.parametrize("ending", ["cancelled", "awaited"])

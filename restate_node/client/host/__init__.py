@@ -22,7 +22,8 @@ Patches:
     server_stops        uvicorn's `shutdown`, Hypercorn's lifespan, the `run` of gunicorn's worker,
                         uWSGI's `atexit`: jobs end before the application, so errors are their own
     temporary_worker    the master's open imports, in its fork: they never end there
-    loop_thread         greenlet's trace: under gevent, Django must not see our loop as running
+    loop_thread         greenlet's trace: under gevent, Django must not see our loop as running.
+                        The signal mask of our threads: only uWSGI's own may get its SIGHUP
 
 Signal handlers:
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import signal
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Generator
@@ -106,6 +107,7 @@ class LoopThread:
 
         A handler's callback cannot stop the loop, because all handlers share it.
         """
+        _leave_hangups_to_uwsgi()
         with _within_own_greenlet(), asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
             loop = runner.get_loop()
             serving = loop.create_task(self._serve(config))
@@ -132,6 +134,25 @@ class LoopThread:
         _outlasting.add(self._thread)
         self._left.set()
         await link.outlast_threads()
+
+
+def _leave_hangups_to_uwsgi() -> None:
+    """Block SIGHUP in this thread, and so in those that it starts.
+
+    uWSGI stops a worker with that signal, and exits in whichever thread gets it. If that were one
+    of ours, the main thread would exit beside it, and wait for no step.
+    """
+    if "uwsgi" in sys.modules and not are_threads_greenlets():
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
+
+
+def are_threads_greenlets() -> bool:
+    """Whether gevent or eventlet has patched `threading`."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    return bool(
+        (gevent and gevent.is_module_patched("threading"))
+        or (eventlet and eventlet.is_monkey_patched("thread"))
+    )
 
 
 async def hand_over_threads(config: ClientConfig, former: ReconnectingClient) -> None:
