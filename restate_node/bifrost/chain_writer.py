@@ -60,7 +60,7 @@ class ChainWriter:
         """
         if len(self._queue) >= QUEUED_EDITS_MAX:
             # While the metadata store is slow, the queue would grow without limit.
-            raise LogUnavailable("too many log chain updates are pending; retry")
+            raise LogUnavailable("too many log chain updates are pending; try again")
         if self._stopped:
             # No task reads the queue any more, so the caller would wait forever.
             raise LogUnavailable("log chain update failed: this node is stopping")

@@ -177,7 +177,7 @@ class Bifrost:
             if self._chain(log).tail == segment:
                 lsn = to_lsn(segment.base_lsn, tail.offset)
                 return FindTailResult(segment.index, LogTail(tail.state, lsn))
-        raise LogUnavailable(f"the chain of log {log} keeps changing; retry")
+        raise LogUnavailable(f"the chain of log {log} keeps changing; try again")
 
     async def trim(self, log: LogId, trim_point: Lsn) -> Lsn:
         """Delete records up to and including `trim_point`, but not beyond the tail. Returns the LSN
@@ -311,7 +311,7 @@ class Bifrost:
                     await self._chain_writer.refresh()
                 case _:
                     assert_never(outcome)
-        raise LogUnavailable(f"the chain of log {log} keeps changing; retry")
+        raise LogUnavailable(f"the chain of log {log} keeps changing; try again")
 
     async def seal(
         self, log: LogId, expected: SegmentIndex | None, context: Mapping[str, str]
@@ -398,7 +398,7 @@ class Bifrost:
         outcome = await self._chain_writer.edit(marker)
         if isinstance(outcome, ChainEdited | ChainUnchanged):
             return outcome.chain.tail.base_lsn  # Another marker may have come first.
-        raise LogUnavailable(f"the chain of log {log} changed meanwhile; retry")
+        raise LogUnavailable(f"the chain of log {log} changed meanwhile; try again")
 
     async def _close_for_reader(self, log: LogId, segment: SegmentIndex) -> None:
         """Seal the log, so that its readers can continue. Raises LogletUnavailable."""

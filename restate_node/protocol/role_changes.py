@@ -53,4 +53,7 @@ def _obligations(
     replicas = (workers.intersection(one.placed.replica_set) for one in epochs if one.placed)
     if any(holders and holders <= own for holders in replicas):
         command = f"restatectl nodes set-worker-state --node {named} --worker-state draining"
-        yield Role.WORKER, f"As worker it has the only replica of a partition: run `{command}`"
+        yield (
+            Role.WORKER,
+            f"In the worker role it has the only replica of a partition: run `{command}`",
+        )

@@ -171,7 +171,7 @@ BIFROST_READ_STREAMS = _table(
 
 WORKERS = _table(
     "workers",
-    "The workers that have dialed each node, and the processes of an embedded node.",
+    "The workers that are connected to each node, and the processes of an embedded node.",
     """
     plain_node_id gen_node_id
     application  The name of its application. Null for an embedded node.

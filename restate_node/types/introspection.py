@@ -403,7 +403,7 @@ SYS_VQUEUE_ENTRY_STATUS = _table(
     first_runnable_at:time  The earliest time at which it could start.
     deployment  The deployment that gets all further attempts.
     needed_memory:u64  -
-    retry_attempts:u32  The retries of its current run.
+    retry_attempts:u32  The attempts of its current run after the first.
     retry_count_since_last_stored_command:u32  The failures that count for its retry policy.
     latest_attempt_blocked_on_invoker_concurrency:duration  -
     latest_attempt_blocked_on_throttling_rules:duration  -

@@ -96,4 +96,4 @@ def test_a_panic_is_the_handlers_fault(tmp_path: Path) -> None:
     source.write_text(source.read_text().replace("ctx.sleep(", "assert!(false); ctx.sleep("))
     with running(command, tmp_path, variables) as dev:
         http(f"{addresses(dev)[1]}/Greeter/Greet/send", b'"Ada"')
-        dev.expect("retries +Greeter/Greet .*reset the stream.*crashed")
+        dev.expect("retrying +Greeter/Greet .*reset the stream.*crashed")

@@ -254,7 +254,7 @@ async def test_a_leader_without_a_destination_is_named(case: Case) -> None:
     with patched([around(Router, "serve", unless_copies)]):
         site = case.site(SiteOptions(("n1",), 1, RARELY))
         await until(lambda: site.has_replicas(1) and site.agent.status.problem, "the failure")
-    assert "set backup.destination on every worker" in site.agent.status.problem
+    assert "set backup.destination on every node" in site.agent.status.problem
 
 
 def unless_copies(serve: Callable[..., None], router: Router, kind: type, *more: object) -> None:

@@ -113,7 +113,7 @@ def test_config_set_refuses_what_cannot_be(calm: OperatedCluster) -> None:
     before = calm.shown("restatectl config get")
     refused = {
         "--log-replication 7": "{node: 7} cannot be met by 3 log servers in read-write",
-        "--partition-replication 7": "{node: 7} cannot be met by 3 active workers",
+        "--partition-replication 7": "{node: 7} cannot be met by 3 active nodes with the worker",
         "--log-replication '{zone: 2}'": "zone",
         "--num-partitions 9": "partitions",
     }

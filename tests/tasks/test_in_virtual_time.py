@@ -212,7 +212,7 @@ async def test_a_job_knows_its_attempt(restate: testing.Cluster, caplog) -> None
         await job.aresult()
     assert seen[:3] == [CurrentJob(job.id, number, number == 3) for number in (1, 2, 3)]
     assert current_job() is None
-    assert f"Jobs/send_mail {job.id} will be retried (attempt 2, " in caplog.text
+    assert f"Jobs/send_mail {job.id} will run again (attempt 2, " in caplog.text
     assert f"Jobs/send_mail {job.id} failed (attempt 3, " in caplog.text
 
 

@@ -113,6 +113,6 @@ async def test_an_expected_retry_logs_one_line(restate: Cluster, caplog) -> None
     await restate.register(sdk.app([model]))
     await restate.call("Model/ask")
     assert [message.partition(" asks")[2] for message in caplog.messages] == [
-        " for a retry: busy"
+        " to run again: busy"
     ] * 3
     assert "Traceback" not in caplog.text

@@ -59,7 +59,7 @@ def stage(node: NodeProcess, page: Page) -> dict[str, View]:
     return {
         "invocation": View(f"invocations/{stuck[-1]}", "failing"),
         "cancel": View(f"invocations/{stuck[0]}", "also reaches", "Cancel…"),
-        "overview": View("", "for a retry"),
+        "overview": View("", "for another attempt"),
         "invocations": View("invocations", "Retrying"),
         "succeeded": View(f"invocations/{shop.send(node, 'Cart/hal/add', shop.PEAR)}", "succeeded"),
         "flow": View("flow", "Names under wildcards"),

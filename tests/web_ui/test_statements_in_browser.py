@@ -113,7 +113,7 @@ def test_a_cancellation_that_cannot_arrive(page: Page, node: NodeProcess) -> Non
     see(page, "it is still retried: kill it")
     auth(page, node, "invocations?service=Broken&status=retrying")
     press(page, "Cancel…")
-    see(page, "One that keeps failing before that is still retried: kill it")
+    see(page, "One that keeps failing before that gets further attempts: kill it")
     confirm(page, "Cancel all")
     see(page, "Sent a cancellation to 1 of 1 invocation")
     expect(page.locator("tbody .tag")).to_have_text("cancelling")

@@ -134,7 +134,7 @@ class QuorumOperations:
                     )
                 case _:
                     assert_never(decision)
-        raise LogletUnavailable(f"the tail of loglet {self._name} keeps changing; retry")
+        raise LogletUnavailable(f"the tail of loglet {self._name} keeps changing; try again")
 
     async def seal(self) -> None:
         """Make an f-majority of log servers promise to accept no more records. Raises

@@ -25,8 +25,8 @@ class Conflict(StrEnum):
     OUTLASTS = "a step outlasts stop_timeout_s, and runs again if this process ends before it"
     CANCELLED = "a step is cancelled after stop_timeout_s, and will run again"
     JOB_OUTLASTS = "the stop interrupts a job, which runs again unless it ends before this process"
-    DELAYS_RECYCLING = "a step delays the restart of this gunicorn worker"
-    RECYCLED = "gunicorn replaces this worker, so its unfinished steps will run again"
+    DELAYS_RECYCLING = "a step delays the restart of this gunicorn process"
+    RECYCLED = "gunicorn replaces this process, so its unfinished steps will run again"
 
 
 class LongSteps:

@@ -104,7 +104,7 @@ def _fork(*actions: Callable[[], None]) -> int:
         for action in actions:
             action()
     except Exception as error:
-        logger.error("the temporary worker has failed: %s", error)
+        logger.error("the temporary process has failed: %s", error)
     finally:
         _flush_output()
         os._exit(0)

@@ -9,7 +9,7 @@ import inspect
 from functools import reduce
 from typing import Any, Final
 
-NUMBERS: Final = "a retried step may leave its text in a stream"
+NUMBERS: Final = "a repeated step may leave its text in a stream"
 STEPS: Final = "a running step may be started again"
 ORDER: Final = "concurrent coroutines may stall, or get each other's results"
 _CONTEXT: Final = "ServerInvocationContext."

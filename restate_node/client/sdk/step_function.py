@@ -149,7 +149,7 @@ def _log_failure(step: RunningStep, error: Exception) -> None:
     invocation = step.context.invocation.invocation_id
     if (reason := _reason_for_retry(error)) is not None:
         if not is_task(step.context.handler):
-            logger.warning("the step %r of %s asks for a retry: %s", step.name, invocation, reason)
+            logger.warning("the step %r of %s asks to run again: %s", step.name, invocation, reason)
         return
     frames = error.__traceback__
     while frames and frames.tb_next and is_own_file(frames.tb_frame.f_code.co_filename):

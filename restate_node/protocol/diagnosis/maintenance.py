@@ -59,10 +59,10 @@ def repository(cluster: ClusterAnalysis) -> Iterator[Finding]:
 
 def untrimmed(cluster: ClusterAnalysis) -> Iterator[Finding]:
     reasons = {one.partition: one.untrimmed for _, one in cluster.all_replicas() if one.untrimmed}
-    remedy = Remediation("Change that setting on all workers, restart them, and then run", WAIT)
+    remedy = Remediation("Change that setting on all nodes, restart them, and then run", WAIT)
     copies = ReplicationProperty.parse(cluster.layout.log_replication).copies
     if NO_SNAPSHOT_INTERVAL in reasons.values():
-        action = 'Set worker.snapshots.snapshot-interval on all workers, such as "1h". Then run'
+        action = 'Set worker.snapshots.snapshot-interval on all nodes, such as "1h". Then run'
         remedy = Remediation(action, WAIT)
     elif UNSHARED_SNAPSHOTS in reasons.values():
         action = "Give all hosts one worker.snapshots.destination that they share. Then run"

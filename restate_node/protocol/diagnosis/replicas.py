@@ -66,7 +66,7 @@ def _way_out(cluster: ClusterAnalysis, obstacle: BlockedReason, partition: int) 
     if set(filter(None, from_peers)) == {"true"}:
         action = "It asks the other replicas for a store. If this lasts, read its node's log."
         return Remediation(f"{action} To wait, run", WAIT)
-    action = "Set worker.snapshots.from-peers = true on all workers, and restart them. Then run"
+    action = "Set worker.snapshots.from-peers = true on all nodes, and restart them. Then run"
     return Remediation(action, WAIT)
 
 
@@ -193,10 +193,12 @@ def too_few_replicas(cluster: ClusterAnalysis) -> Iterator[Finding]:
     remedy = Remediation("To wait until they have caught up, run", WAIT)
     if 0 < workers < wanted:
         command = f"restatectl config set --partition-replication {workers}"
-        remedy = Remediation("Add a worker, or accept fewer replicas with", command)
+        remedy = Remediation(
+            "Add a node with the worker role, or accept fewer replicas with", command
+        )
         if drained := [m.id for m in nodes if m.has_role(Role.WORKER) and m.id not in active]:
             remedy = Remediation(
-                "Add a worker, or activate a drained one again with",
+                "Add a node with the worker role, or activate a drained one again with",
                 f"restatectl nodes set-worker-state --node {','.join(node_ids(drained))} "
                 "--worker-state active",
             )

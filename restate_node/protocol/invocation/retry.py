@@ -200,7 +200,7 @@ def describe_next(step: NextStep) -> str:
     """Describe the step after a failed attempt, for the log."""
     match step:
         case RetryAfter(delay_ms):
-            return f"retry in {delay_ms / 1000:.1f} s"
+            return f"next attempt in {delay_ms / 1000:.1f} s"
         case PauseInvocation():
             return "the invocation is paused"
         case Kill():

@@ -91,5 +91,5 @@ class SealQuorumTracker:
         failures = ", ".join(f"N{node} {self._failed[node]}" for node in sorted(self._failed))
         return SealImpossible(
             f"no f-majority of the nodeset can be sealed ({failures or 'no nodes'}); "
-            "start more log servers and retry"
+            "start more log servers and try again"
         )

@@ -121,10 +121,10 @@ class Leader:
         if not self._knows_commit:
             # Another log may hold an uncommitted change of a former leader. That change and this
             # one could have disjoint majorities.
-            return Busy("the leader has not yet committed an entry of its term: retry")
+            return Busy("the leader has not yet committed an entry of its term: try again")
         if self._has_pending_voters:
             # Voters that differ by two nodes can have disjoint majorities, and elect two leaders.
-            return Busy("another change of voters is not yet committed: retry")
+            return Busy("another change of voters is not yet committed: try again")
         busy = self._busy()
         if busy is not None:
             return busy
@@ -141,7 +141,7 @@ class Leader:
             return NotLeader(self._transfer_to)
         if log.last_index - log.committed >= self._state.options.uncommitted_entries_max:
             # Under a slow majority, the log would grow without limit.
-            return Busy("too many entries are not yet committed: retry")
+            return Busy("too many entries are not yet committed: try again")
         return None
 
     def _append(self, kind: EntryKind, data: bytes) -> ProposalId:
@@ -151,7 +151,7 @@ class Leader:
     def read_index(self, context: bytes) -> ReadQueued | Busy:
         """Queue a linearizable read."""
         if self._reads.count >= self._state.options.reads_max:
-            return Busy("too many reads are waiting for a quorum: retry")
+            return Busy("too many reads are waiting for a quorum: try again")
         self._reads.add(context)
         return ReadQueued()
 

@@ -61,7 +61,7 @@ class NotLeader(msgspec.Struct, frozen=True):
 
 
 class Busy(msgspec.Struct, frozen=True):
-    """The Raft leader cannot take the request now. Nothing was written; retry later."""
+    """The Raft leader cannot take the request now. Nothing was written; try again later."""
 
     reason: str
 

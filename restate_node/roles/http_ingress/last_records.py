@@ -39,7 +39,7 @@ async def serve_last_records(
                 status = StatusCode.INVALID_ARGUMENT
                 text = f"send one uncompressed request with at most {PRODUCERS_MAX} producers"
     except* (LeaderTimeout, TimeoutError):
-        status, text = StatusCode.UNAVAILABLE, "not all partitions have answered in time: retry"
+        status, text = StatusCode.UNAVAILABLE, "not all partitions have answered in time: try again"
     await call.end(status, text)
 
 

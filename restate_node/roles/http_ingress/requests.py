@@ -201,7 +201,7 @@ class RequestBody:
                 await self._gather(piece_bytes)
         except TimeoutError:
             if self._memory.is_waiting:
-                text = "other large requests use the memory of this node: retry later"
+                text = "other large requests use the memory of this node: try again later"
                 raise IngressError(503, text, ((b"retry-after", b"5"),)) from None
             text = f"the request body did not arrive within {BODY_TIMEOUT_S:.0f} s"
             raise IngressError(408, text) from None

@@ -78,5 +78,5 @@ class StreamUrlSigner:
                     self._key = bytes.fromhex(decode_shape(stored, _StoredKey).key)
                 return self._key
         except (MetadataError, TimeoutError):
-            text = "the key for addresses cannot be read from the metadata store: retry"
+            text = "the key for addresses cannot be read from the metadata store: try again"
             raise IngressError(503, text, ((b"retry-after", b"1"),)) from None

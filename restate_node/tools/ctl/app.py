@@ -32,7 +32,7 @@ SECTIONS: Final = {
     "Applications": {
         "invocations": "Find calls of handlers, and act on one or on many",
         "deployments": "Check new code against open invocations, and move them to it",
-        "workers": "The workers that dial in, and their versions",
+        "workers": "The workers that are connected, and their versions",
         "schedules": "Handlers that the cluster calls at certain times",
     },
     "Cluster": {
@@ -47,7 +47,7 @@ SECTIONS: Final = {
         "backup": "The continuous backup of the cluster",
         "restore": "Turn new nodes into the cluster of a backup",
         "import": "Take over the state and the invocations of Restate's server",
-        "hold": "Stop all handlers and timers, until `release`",
+        "hold": "Run no handlers and no timers, until `release`",
         "release": "Let a cluster on hold run handlers again",
         "snapshots": "Snapshots of partitions",
         "storage": "The databases on the disks of the nodes",

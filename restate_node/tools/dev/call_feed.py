@@ -102,7 +102,7 @@ class CallFeed:
             case {"restate_doc_error_code": ErrorCode.UNREACHABLE.value}:
                 pass  # Each restart of the service interrupts its attempts.
             case {"error_code": int()}:
-                yield _line(row, "retries", _cause(event))
+                yield _line(row, "retrying", _cause(event))
                 yield from self._tracebacks.lines(event.get("error_stacktrace", ""))
             case {"last_failure": _}:
                 yield _line(row, "paused", _cause(event["last_failure"]))
@@ -113,7 +113,7 @@ class CallFeed:
 
 def _line(row: Json, outcome: str, detail: str) -> str:
     moment = datetime.fromtimestamp(row["at_ms"] / 1000)
-    return f"{moment:%H:%M:%S}  {outcome:<7}  {row['target']}  {detail}  {row['id']}"
+    return f"{moment:%H:%M:%S}  {outcome:<8}  {row['target']}  {detail}  {row['id']}"
 
 
 def _cause(failure: Json) -> str:

@@ -101,7 +101,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         prog="restate-node dev",
         usage="%(prog)s [FLAGS] MODULE:APP\n       %(prog)s [FLAGS] -- COMMAND ...",
         description="Runs a node and your service. After each save of a source file, it restarts "
-        "the service, registers it, and retries the calls that were failing.",
+        "the service, registers it, and resumes the calls that were failing.",
         allow_abbrev=False,
     )
     add = parser.add_argument

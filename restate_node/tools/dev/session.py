@@ -148,6 +148,6 @@ class Session:
         """Print the ready line, and a `curl` command for each new or changed handler."""
         before, self._curl_lines = self._curl_lines, [*curl_lines(self.node.ingress_url, services)]
         handlers = counted(sum(len(service["handlers"]) for service in services), "handler")
-        retrying = f", retrying {counted(retried, 'call')}" if retried else ""
+        resuming = f", resuming {counted(retried, 'call')}" if retried else ""
         new = [f"  {line}" for line in self._curl_lines if line not in before]
-        say(f"ready: {handlers}{retrying}", *new)
+        say(f"ready: {handlers}{resuming}", *new)

@@ -62,5 +62,5 @@ class BackupOptions(ObjectStoreOptions):
         ),
     ] = HOUR_MS
     object_store_retry_policy: Annotated[
-        RetryOptions, table("Retries of a request to the object store.")
+        RetryOptions, table("The retry policy of a request to the object store.")
     ] = field(default_factory=lambda: RetryOptions(attempts_max=5, interval_max_ms=2 * SECOND_MS))

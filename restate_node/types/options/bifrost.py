@@ -37,8 +37,10 @@ class BifrostOptions:
     default_provider: Annotated[
         LogProvider, choice("Where a new cluster keeps its logs.", LogProvider)
     ] = LogProvider.REPLICATED
-    append_retry_min_interval_ms: Annotated[int, duration("Shortest pause of a retry.")] = 10
-    append_retry_max_interval_ms: Annotated[int, duration("Longest pause of a retry.")] = SECOND_MS
+    append_retry_min_interval_ms: Annotated[int, duration("Shortest pause between attempts.")] = 10
+    append_retry_max_interval_ms: Annotated[int, duration("Longest pause between attempts.")] = (
+        SECOND_MS
+    )
     record_cache_memory_size_bytes: Annotated[
         int, size("Memory for records that readers may need soon. 0 disables it.", minimum=0)
     ] = 64 * MEBIBYTE

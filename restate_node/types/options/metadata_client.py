@@ -21,7 +21,7 @@ class MetadataClientOptions:
             "nodes. Empty: this node's own advertised address.",
         ),
     ] = ()
-    backoff_policy: Annotated[RetryOptions, table("Retries of a metadata request.")] = field(
-        default_factory=lambda: RetryOptions(factor=1.1, attempts_max=20)
+    backoff_policy: Annotated[RetryOptions, table("The retry policy of a metadata request.")] = (
+        field(default_factory=lambda: RetryOptions(factor=1.1, attempts_max=20))
     )
     """The pauses grow slowly, so that a client retries soon after an election."""

@@ -34,7 +34,7 @@ class ObjectStoreOptions:
     ] = None
     aws_allow_http: Annotated[bool, flag("Allow an endpoint without TLS.")] = False
     object_store_retry_policy: Annotated[
-        RetryOptions, table("Retries of a request to the object store.")
+        RetryOptions, table("The retry policy of a request to the object store.")
     ] = field(default_factory=lambda: RetryOptions(attempts_max=10, interval_max_ms=10 * SECOND_MS))
 
     def or_access_of(self, other: ObjectStoreOptions) -> Self:

@@ -381,7 +381,7 @@ TABLE: list[tuple[list[Change], str, str]] = [
     (
         [work(retried=failing(FailureSource.HANDLER, 60_000), rate_limited=LIMITED)],
         "warning handler-fails",
-        "Retries wait for the rate limit of 2 per hour",
+        "Further attempts wait for the rate limit of 2 per hour",
     ),
     (
         [work(schedules=(f.MissedRuns("night", 1, "inv_1"),))],

@@ -112,7 +112,7 @@ def test_an_hour_of_work(tmp_path: Path) -> None:
         dev.expect("curl .*/Cart/KEY/pay -X POST")
         held, *sent = [call(f"{ingress}/Cart/{key}/pay/send") for key in "abc"]
         for _ in range(3):
-            dev.expect(r"retries +Cart/./pay .*ZeroDivisionError")
+            dev.expect(r"retrying +Cart/./pay .*ZeroDivisionError")
         pause = f"{page.removesuffix('ui/')}invocations/{held['invocationId']}/pause"
         httpx2.patch(pause, timeout=READY_WITHIN_S).raise_for_status()
 
@@ -121,7 +121,7 @@ def test_an_hour_of_work(tmp_path: Path) -> None:
         dev.expect("the service has ended with code 1")
 
         save(source, SHOP + PAY.replace("// 0", "// 2"))
-        dev.expect("^ready: 2 handlers, retrying 2 calls")
+        dev.expect("^ready: 2 handlers, resuming 2 calls")
         for one in sent:
             attach = f"{ingress}/restate/invocation/{one['invocationId']}/attach"
             assert http(attach, timeout_s=READY_WITHIN_S) == (200, b"3")
@@ -139,7 +139,7 @@ def test_failed_steps_show_their_lines(tmp_path: Path) -> None:
     save(tmp_path / "shop.py", SHOP + STEPS)
     with running((*DEV, "shop"), tmp_path) as dev:
         ingress = ready(dev)
-        for handler, outcome in (("retried", "retries"), ("final", "failed")):
+        for handler, outcome in (("retried", "retrying"), ("final", "failed")):
             for key in "ab":
                 call(f"{ingress}/Cart/{handler}-{key}/{handler}/send")
                 dev.expect(f"{outcome} +Cart/{handler}-{key}")

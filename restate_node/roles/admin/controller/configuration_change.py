@@ -199,8 +199,8 @@ def infeasible_partition_replication(
         return None
     return (
         f"partition replication {wanted.partition_replication} cannot be met by "
-        f"{len(view.workers())} active workers{shared_hosts_text(view.workers())}; add workers or "
-        "lower the replication"
+        f"{len(view.workers())} active nodes with the worker role"
+        f"{shared_hosts_text(view.workers())}; add such nodes or lower the replication"
     )
 
 

@@ -26,7 +26,7 @@ from restate_node.types.nodes import Node, Role, WorkerState
 from restate_node.types.partitions import EpochMetadata
 from restate_node.wire.pb import operator_pb2 as messages
 
-REPLICATION_EVERYWHERE = "every worker"
+REPLICATION_EVERYWHERE = "every node with the worker role"
 
 
 def partition_inputs(view: ClusterView, partition: PartitionId) -> dict[str, str]:
@@ -35,7 +35,7 @@ def partition_inputs(view: ClusterView, partition: PartitionId) -> dict[str, str
     replication = view.table.replication
     inputs = {
         "replication": REPLICATION_EVERYWHERE if replication is None else str(replication),
-        "active workers alive": nodes_text(node.id for node in view.eligible()),
+        "active nodes with the worker role alive": nodes_text(node.id for node in view.eligible()),
     }
     if epoch is not None:
         inputs |= _epoch_inputs(epoch)

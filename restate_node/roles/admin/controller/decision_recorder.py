@@ -67,7 +67,8 @@ class DecisionRecorder:
         """Warn of partitions that cannot be placed, whenever the set of these changes."""
         if homeless and homeless != self._homeless:
             logger.warning(
-                "partitions cannot be placed: start more workers or lower partition replication",
+                "partitions cannot be placed: start more nodes with the worker role, "
+                "or lower partition replication",
                 partitions=len(homeless),
                 first=homeless[0],
             )

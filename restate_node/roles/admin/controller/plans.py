@@ -87,7 +87,9 @@ def _plan_partition(
     if epoch is not None and epoch.placement_policy.is_frozen:
         return PlannedPlacement(present, None, f"frozen: {epoch.placement_policy.freeze_reason}")
     if wanted is None:
-        return PlannedPlacement(present, None, "there are not enough living, active workers")
+        return PlannedPlacement(
+            present, None, "there are not enough living, active nodes with the worker role"
+        )
     following = copies_text(wanted.replication, wanted.replica_set)
     if present == following:
         return PlannedPlacement(present, None, "no better placement exists")

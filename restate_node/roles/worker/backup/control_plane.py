@@ -142,7 +142,7 @@ class BackupSvc:
 
     def _uploading(self) -> tuple[Uploader, BackupScheduler]:
         if self._agent.uploader is None or self._agent.scheduler is None:
-            reason = self._agent.status.problem or "another worker uploads the backup, or will"
+            reason = self._agent.status.problem or "another node uploads the backup, or will"
             raise GrpcError(StatusCode.ABORTED, reason)
         return self._agent.uploader, self._agent.scheduler
 

@@ -118,7 +118,7 @@ class UploadCoordinator:
             await history.read_file("records", receipt)
         except CorruptBackup:
             raise BackupError(
-                "its files have not arrived: all workers must share one backup.destination"
+                "its files have not arrived: all nodes must share one backup.destination"
             ) from None
         with suppress(ObjectStoreError):  # It expires then.
             await history.delete("records", receipt.name)

@@ -86,7 +86,7 @@ async def _copy_stores(
                 answer = await context.calls.call(key, lambda _: request, StoreCopied)
         except LeaderTimeout as error:
             is_unset = error.code is RpcCode.UNKNOWN_METHOD
-            reason = "set backup.destination on every worker" if is_unset else error
+            reason = "set backup.destination on every node" if is_unset else error
             raise BackupError(f"partition {partition.id} was not copied: {reason}") from None
         copies.append(answer.copy)
         progress.done += 1
@@ -106,7 +106,7 @@ async def _check_files(
     for store in stores:
         if any(present.get(f"{store.directory}/{f.name}") != f.size_bytes for f in store.files):
             raise BackupError(
-                f"the files of partition {store.partition} have not arrived: all workers must "
+                f"the files of partition {store.partition} have not arrived: all nodes must "
                 "share one backup.destination"
             )
 

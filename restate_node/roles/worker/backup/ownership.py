@@ -96,4 +96,4 @@ async def check_destination(context: BackupContext) -> None:
     """
     claim = (await context.archive.claim()).claim
     if claim is None or claim.fingerprint != context.cache.fingerprint:
-        raise BackupError(f"{context.archive.url} is not the destination of the other workers")
+        raise BackupError(f"{context.archive.url} is not the destination of the other nodes")

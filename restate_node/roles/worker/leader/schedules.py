@@ -71,7 +71,7 @@ class ScheduleRunner:
         """Write a change of a schedule; reply when it is applied. Raises RpcFailure."""
         ticket = request.ticket
         if self._term.is_full or len(self._waiting) >= CHANGES_MAX:
-            raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; retry")
+            raise RpcFailure(RpcCode.OVERLOADED, "too many records wait for the log; try again")
 
         def committed(result: Lsn | AppendFailed) -> None:
             if isinstance(result, AppendFailed):

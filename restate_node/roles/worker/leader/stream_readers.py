@@ -102,7 +102,7 @@ class StreamReaders:
         if has_news or not request.wait:
             reply(page)
         elif self._count >= WAITING_MAX:
-            reply(RpcFailure(RpcCode.OVERLOADED, "too many readers wait for streams; retry"))
+            reply(RpcFailure(RpcCode.OVERLOADED, "too many readers wait for streams; try again"))
         else:
             expire = partial(self._expire, request.invocation, reply)
             self.waiting.setdefault(request.invocation, {})[reply] = request, expire

@@ -250,7 +250,7 @@ class CloudObjectStore:
             case _ if _CLIENT_ERROR.search(str(error)):
                 return ObjectStoreDenied(f"{text}; {_advice(self._scheme)}")
             case _:
-                return ObjectStoreUnavailable(f"{text}; retry")
+                return ObjectStoreUnavailable(f"{text}; try again")
 
 
 def _next_copy(pieces: Pieces) -> bytes | None:

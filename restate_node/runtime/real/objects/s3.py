@@ -294,7 +294,9 @@ class S3ObjectStore:
             found = await self._request(doing, lambda client: client.head_object(**there))
             if _field(found, "ContentLength") == size_bytes:
                 return
-        raise ObjectStoreUnavailable(f"cannot {doing}: the service did not join its parts; retry")
+        raise ObjectStoreUnavailable(
+            f"cannot {doing}: the service did not join its parts; try again"
+        )
 
     async def _abort(self, doing: str, location: dict[str, Any]) -> None:
         try:

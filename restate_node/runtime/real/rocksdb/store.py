@@ -132,7 +132,7 @@ def store_error(error: Exception, doing: str) -> StoreError:
         case _ if any(words in text for words in NO_SPACE):
             return StoreFull(f"{doing}: {text}: free space on the disk")
         case _ if text.startswith("Result incomplete"):
-            return StoreBusy(f"{doing}: compaction is behind: retry in a few milliseconds")
+            return StoreBusy(f"{doing}: compaction is behind: try again in a few milliseconds")
         case _ if "lock hold by" in text or "While lock file" in text:
             return StoreLocked(f"{doing}: {text}: stop the other process first")
         case _ if text.startswith("Corruption") or UNREADABLE.search(text):
@@ -247,7 +247,9 @@ class RocksStore:
         if (failure := self._group_commit.failure) is not None:
             raise type(failure)(*failure.args) from failure
         if self._unlogged is not None:
-            raise StoreBusy("a large batch is on its way to the disk: retry in a few milliseconds")
+            raise StoreBusy(
+                "a large batch is on its way to the disk: try again in a few milliseconds"
+            )
         unlogged = batch.large_family(UNLOGGED_BYTES) if self._options.write_ahead_log else None
         chosen = self._write_options if unlogged is None else self._without_log
         try:

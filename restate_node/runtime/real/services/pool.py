@@ -225,7 +225,7 @@ class ServicePool:
 
     async def _wait_in_line(self, *, first: bool) -> None:
         if len(self._line) >= self.waiting_exchanges_max:
-            detail = f"{len(self._line)} exchanges wait for a connection; retry later"
+            detail = f"{len(self._line)} exchanges wait for a connection; try again later"
             raise self.peer.unreachable(FailureCause.OVERLOADED, detail)
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._line[waiter] = None

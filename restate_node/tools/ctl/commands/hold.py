@@ -11,7 +11,7 @@ app = single()
 
 @command(app, "hold")
 async def hold(session: Session) -> Report:
-    """Stop all handlers and timers, until `restatectl release`.
+    """Run no handlers and no timers, until `restatectl release`.
 
     Running attempts end at once, and continue later from their journals. The ingress still accepts
     calls, which wait. SQL, the web UI and the admin API work. A restart does not end the hold.

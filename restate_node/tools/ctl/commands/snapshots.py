@@ -209,7 +209,7 @@ async def _verify(
         return VerificationRow(partition, listed, VerificationResult.UNKNOWN, str(error))
     if not found:
         return VerificationRow(
-            partition, listed, VerificationResult.UNKNOWN, "the worker sent no result"
+            partition, listed, VerificationResult.UNKNOWN, "the node sent no result"
         )
     if found[-1].HasField("problem"):
         return VerificationRow(partition, found[-1], VerificationResult.BAD, found[-1].problem)

@@ -71,7 +71,10 @@ async def change_epochs(
     async def one(partition: PartitionId) -> bool:
         def checked(present: EpochMetadata | None) -> EpochMetadata | None:
             if present is None:
-                raise CtlError(f"partition {partition} has not been created yet: start a worker")
+                raise CtlError(
+                    f"partition {partition} has not been created yet: "
+                    "start a node with the worker role"
+                )
             return next_version(present, change(present))
 
         return await edit(session.cluster, epoch_metadata(partition), checked)

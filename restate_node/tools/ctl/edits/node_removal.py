@@ -140,7 +140,7 @@ def _still_unused(shown: Sequence[Node], stored: NodesConfiguration) -> list[Nod
         if node.current_generation != was.current_generation:
             raise CtlError(f"{name} restarted meanwhile: it is not removed")
         if node.worker_state is WorkerState.ACTIVE and was.worker_state is not WorkerState.ACTIVE:
-            raise CtlError(f"{name} became an active worker meanwhile: it is not removed")
+            raise CtlError(f"{name} became active in the worker role meanwhile: it is not removed")
     return [node for _, node in left]
 
 

@@ -69,7 +69,10 @@ async def partition_shortage(
         if stored == replication and _has_all(workers, new_replica_candidates(checked.all_nodes())):
             return None
         if lacking := shortage(stored or _ANY_WORKER, workers):
-            return f"too few workers are active for the partition replication ({lacking})"
+            return (
+                "too few nodes with the worker role are active for the partition replication "
+                f"({lacking})"
+            )
     return None
 
 

@@ -278,7 +278,7 @@ def test_configuration_is_read_and_changed() -> None:
         ({"provider": "paper"}, StatusCode.INVALID_ARGUMENT, "log provider"),
         ({"log": "7"}, StatusCode.FAILED_PRECONDITION, "log replication {node: 7} cannot be met"),
         ({"log": "{zone: 2, node: 2}"}, StatusCode.FAILED_PRECONDITION, "zone: 2"),
-        ({"partition": "4"}, StatusCode.FAILED_PRECONDITION, "by 3 active workers"),
+        ({"partition": "4"}, StatusCode.FAILED_PRECONDITION, "by 3 active nodes with the worker"),
         ({"partition": "many"}, StatusCode.INVALID_ARGUMENT, "replication"),
     ],
 )

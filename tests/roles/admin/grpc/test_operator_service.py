@@ -225,7 +225,8 @@ def test_inputs_and_alternatives_of_a_partition() -> None:
     inputs = partition_inputs(view, PartitionId(0))
     assert inputs["current replicas"] == "[N1, N2]" and inputs["caught up"] == "[N2]"
     assert inputs["placement frozen"] == "audit" and inputs["appointed leader"] == "N1"
-    assert inputs["active workers alive"] == "[N1, N2]" and inputs["replication"] == "{node: 2}"
+    assert inputs["active nodes with the worker role alive"] == "[N1, N2]"
+    assert inputs["replication"] == "{node: 2}"
     assert partition_alternatives(view, PartitionId(0), ids(1)) == (
         "N2: alive, caught up",
         "N3: draining, takes no partitions",

@@ -20,7 +20,7 @@ from restate_node.types.texts.time_parsing import parse_moment_ms
 
 Row: TypeAlias = dict[str, Any]
 
-_STATUS_HELP: Final = f"One of {', '.join(Status)}. Stopped means killed or cancelled."
+_STATUS_HELP: Final = f"One of {', '.join(Status)}. `stopped` means killed or cancelled."
 _BEFORE_HELP: Final = "Created before this time, such as 2026-12-24T18:00:00Z or '7d ago'."
 
 

@@ -219,7 +219,7 @@ async def set_worker_state(
     force: SkipChecks = False,
 ) -> Report:
     """Set the state of nodes with the worker role. The controller moves partitions off a draining
-    worker.
+    node.
 
     Example:
       restatectl nodes set-worker-state --node N3 --worker-state draining
