@@ -12,6 +12,9 @@ With `--rounds`, all this is repeated on new nodes, and the medians count.
 In a run of less than 16 minutes, both servers are set to trim after 5/8 of the run. Restate's
 server is set to look for expired calls each minute. A ratio compares the servers within one round,
 and an interrupted run reports the rounds that it has finished.
+
+zstd halves these payloads. *Written* is Linux's count for the process. Each sync writes at least a
+page, so a busy node, whose calls share syncs, writes less for each.
 """
 
 from __future__ import annotations

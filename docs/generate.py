@@ -277,10 +277,9 @@ def _new_rows(
 
 
 def _invariants() -> Iterator[str]:
-    yield from ("| code | invariant | checker |", "|---|---|---|")
+    yield from ("| code | invariant |", "|---|---|")
     for checker in sorted(CHECKERS, key=_place):
-        module = checker.find.__module__.rpartition(".")[2]
-        yield _row(checker.name, checker.invariant, f"`{module}`")
+        yield _row(checker.name, checker.invariant)
 
 
 def _place(checker: Checker) -> tuple[str, int]:

@@ -2,6 +2,8 @@
 
 A log is a prefix of keys, an append is a gRPC `Put` of the next key, and a trim deletes a range and
 compacts the history. All but `Put` go through etcd's JSON gateway.
+
+etcd has one Raft group, and a `Put` also updates a B-tree. Its quota is 8 GiB.
 """
 
 from __future__ import annotations

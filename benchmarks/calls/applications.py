@@ -7,6 +7,11 @@ The connected worker runs twice: the second time at a node that leads no partiti
 coroutines, and with a thread for each caller. The last row compares our node with the better of the
 two in each column. PostgreSQL's shared buffers count once. With `--postgres URL`, the benchmark
 creates and drops schemas there, and does not count that server's CPU time and memory.
+
+Our node syncs a record before a handler begins, and before a step returns. DBOS commits in
+PostgreSQL at the same points. CPU time and memory are those of the application together with its
+node or with PostgreSQL. A start lasts from the launch of the application to its first result. It
+includes the start of our node, but not that of PostgreSQL, which has its default settings.
 """
 
 from __future__ import annotations

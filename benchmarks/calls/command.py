@@ -5,6 +5,10 @@ one workload    `calls.comparison`, with several numbers of calls in flight
     --sdk           `calls.applications`: the real SDK, also beside DBOS
     --sdk --streams `calls.streaming`
     --sdk --vs celery `calls.jobs`
+
+One process contains the callers and the services, and takes about a sixth of a core. The services
+send the messages of an SDK over HTTP/2, but use no SDK, because an SDK would take more CPU time
+than the server. All calls go to the first node.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ Only Linux has these figures, and a container sees only its own processes.
 A disturbed row is a case with all its rounds in `calls`, `append` and `admin`, and the whole table
 in `calls --sdk`. In `rolling_restart` it is a round of one server, and in `sustained` a minute, or
 a sixteenth of a shorter round. With `--json`, `other_processes` has the share of each row.
+
+The share is unknown for servers that the benchmark has not started. It does not show other users of
+the disk, or of a core's sibling thread.
 """
 
 from __future__ import annotations

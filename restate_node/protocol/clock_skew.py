@@ -16,6 +16,9 @@ Clocks are compared by their *origin*: the wall time at which the monotonic cloc
 0. The origin changes only if the wall clock is set. So this node notices at once that its own clock
 was set, and the clock of a node that is down still counts.
 
+A starting node waits up to ten seconds for a majority of clocks that agree. Timers that are late
+fire within ten seconds after the clock was set.
+
 Driven by `cluster.membership`; `restatectl status` shows `wrong_clocks`.
 """
 

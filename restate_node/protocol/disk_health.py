@@ -14,6 +14,9 @@ Invariant: a disk without living peers is never failing.
 A log server whose write has *failed* needs a restart. Its node exits, unless `can_do_without` says
 that the others keep all logs going: it then stays, for its vote and its records.
 
+A disk whose reads hang can block the whole process. systemd's watchdog then ends it, and the next
+start waits for the disk.
+
 Driven by `node.health.disk_monitor` and `node.health.step_down`.
 """
 

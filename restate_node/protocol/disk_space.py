@@ -13,6 +13,10 @@ Before that, a node frees what it can. If its log store is larger than the rest 
 leaders trim at once. It asks all other leaders to do so too, unless its disk would be full even
 without the log. If its disk is nearly full, it compacts its stores.
 
+While a node's disk is full, new log segments avoid its log server if the replication allows it. If
+its partitions have no other replicas, calls through other nodes get 503, too. Callers still get the
+results of earlier calls.
+
 Driven by `node.health.disk_space_monitor`. Each node reports its state by gossip
 (`protocol.gossip.detector`). So `cluster.partition_client` can check on every ingress which
 partitions accept no new work.

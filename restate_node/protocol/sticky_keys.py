@@ -10,6 +10,9 @@ The call of a handler stays in the handler's partition while that has room: then
 nor its result needs the outbox. Otherwise it goes to any partition, in short series for a large
 fan-out. All choices avoid partitions that are unavailable.
 
+The handler's partition has no room while it runs 256 invocations, has no free slot, or is on a full
+disk. A delayed call goes to any partition, and so do the calls of an attempt after its first 128.
+
 Driven by `roles.http_ingress.submission` and `roles.worker.invoker.commands`.
 """
 

@@ -9,6 +9,8 @@ slot that either queue gets.
 Under a throttle, a request gets its slot only with a token (`worker_pool.held_tokens`). The queue
 holds one for each claim at a node that may have room, and none for the claims at a full node.
 
+A request that a worker hands back for lack of a thread overflows at once.
+
 Drives `protocol.workers.load_balancing`.
 """
 

@@ -1,6 +1,14 @@
 """`make test-mutation`: plants one fault at a time in the drivers that make data durable.
 
 A quick test must fail with each fault, unless a file in `tests/mutation/areas` accepts it.
+
+    drop    an awaited statement does not run
+    delay   an awaited statement runs after the next statement
+    skip    a guard evaluates its condition, but never returns, raises, continues or breaks.
+            Guards with `is None` are left out
+
+`ARGS=log_server` selects an area or a module. `ARGS="bifrost.log -k force_seal -v"` selects the
+places that contain that text, and names the test that catches each fault.
 """
 
 from __future__ import annotations

@@ -2,6 +2,16 @@
 
 A survivor's `text` is the awaited statement, or the condition of the guard. If a function has the
 same text twice, `ordinal = 2` names the second.
+
+If a fault survives, ask what its line protects:
+
+    data, order, progress, a bound    add a quick test that judges by effects: crash and read
+                                      again, stall a peer, fill the queue
+    the same, with a test elsewhere   list it with `test = "FILE::NAME"`; that test must fail
+    only speed or fairness            list it with that reason, as also if another guard suffices
+    against what cannot happen        make the line an assertion, or delete it
+
+The run also fails if a listed fault is now caught, or if its place no longer exists.
 """
 
 from __future__ import annotations

@@ -207,7 +207,7 @@ def test_calls_leave_the_loop_free(
 @pytest.mark.slow
 def test_a_long_journal_leaves_the_loop_free(tmp_path: Path) -> None:
     """Goal and method: as above, on a node of its own. A partition with large values reads a whole
-    journal to delete it, which `docs/contributing/mechanisms.md` lists as a pause.
+    journal to delete it, which `protocol.partition.apply` lists as a pause.
     """
     with watched(tmp_path) as node:
         check_free(node, lambda: check_call(node, "Kept/c/fill", b"5000", b"true"))

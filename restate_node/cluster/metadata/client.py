@@ -11,6 +11,9 @@ and tells whether the write may have been applied.
 `update` is the usual way to change an object. It reads, edits, and writes unless another client was
 faster. In that case it repeats after a random pause, so that two clients do not collide again and
 again.
+
+If all disks are slow, or all CPUs busy, elections take longer, but they end. So a node waits up to
+`GRACE_S` for each answer of a leader that is alive.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ that its option declares. `values.parse` adds the spellings that pydantic cannot
 
 Importing pydantic is slow, so `loading` imports this module only when it loads a configuration.
 Building all fields is slow, too, so the model for loading has only the keys that are written.
+
+The model is generated from frozen dataclasses, so each option is declared once, and the pure layers
+do not import pydantic.
 """
 
 from __future__ import annotations

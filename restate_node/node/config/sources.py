@@ -1,4 +1,8 @@
-"""Reads the file and the variables, and remembers where each value was written."""
+"""Reads the file and the variables, and remembers where each value was written.
+
+pydantic-settings does not read them, because they must mean what they mean to Restate's server:
+keys have older names, and a list such as `[worker,admin]` in a variable is not JSON.
+"""
 
 from __future__ import annotations
 

@@ -10,6 +10,8 @@ only if both hold:
   * no partition works without the missing nodes: each one needs one of them as its leader, as its
     sequencer, or for the copies of its records.
 
+A node that is cut off keeps both routes `/health` up, so that operators can reach it.
+
 Driven by `cluster.isolation_monitor`.
 """
 

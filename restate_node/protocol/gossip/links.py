@@ -22,6 +22,8 @@ Only time with small answers counts, and late answers count, too. So a slow or s
 which delays both sizes, is not broken.
 
 Times are *pause-aware* seconds (see `gossip.time`). Driven by `gossip.FailureDetector`.
+
+The large probes, one every five seconds, cost 4 kB a second for each link.
 """
 
 from __future__ import annotations

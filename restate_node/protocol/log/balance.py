@@ -9,6 +9,9 @@ a log server, because its members share a disk. The writer's own node always sta
 Invariants: a move needs a difference of two logs, so moves come to an end. `placement` keeps the
 nodeset that a move has chosen.
 
+About every five seconds, one log moves. That also changes a nodeset that an operator has chosen,
+unless `bifrost.disable-auto-improvement` is set.
+
 Driven by `bifrost.auto_reconfiguration`.
 """
 

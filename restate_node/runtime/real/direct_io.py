@@ -2,6 +2,10 @@
 
 That saves the kernel a page and a copy for each block. RocksDB has no fallback: on a file system
 without direct I/O, its first flush fails. So `disk` tries one block before it opens a store.
+
+The log store writes in this way, which leaves the page cache to the partition stores. The price: a
+replica that is far behind reads its records from the disk, and a saturated disk takes somewhat
+fewer appends. `log-server.rocksdb-disable-direct-io-for-flush-and-compactions` switches it off.
 """
 
 from __future__ import annotations

@@ -15,4 +15,15 @@ reconstruction, replay_job         replay records onto a full backup, up to a co
 restore, repartitioning            turn the rebuilt stores into those of a new cluster
 verification, restore_drill        test that a backup can be restored
 control_plane                      serves the gRPC API for operators
+
+Beyond the regular writes, the backup makes these requests:
+
+    an interval above 16 MiB   for each leading node, up to 2 writes, 3 reads and a deletion
+    checks                     at most 360 listings and about 800 reads an hour
+    a new uploader             reads the manifests since the full backup once
+    a verification             reads each file of the newest full backup, and each later one
+    a full backup              about 10 writes for each partition, and one for each 5 MiB
+    expiry                     a deletion for each object, and up to 250 listings per full backup
+
+The cluster stores the result of each verification, but not that of a command with `--from`.
 """

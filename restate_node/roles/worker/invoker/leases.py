@@ -3,6 +3,11 @@
 The table of leases lags behind. So the leader also remembers the worker of each attempt that it has
 not released. Of earlier leaders' attempts it learns by fencing them.
 
+So after a failover, the calls that were running or queued wait until the new leader knows all
+leases: each node has fenced the earlier leaders, and each worker of a dead node has reconnected or
+expired. New calls do not wait for that. After an outage of all nodes, a lease lasts for 5 s after
+the worker's node is back.
+
 Drives `protocol.workers.leases`.
 """
 

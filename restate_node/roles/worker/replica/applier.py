@@ -8,6 +8,9 @@
 
 The three are tasks of one life of a processor. A slice is bounded in records, bytes and time, so no
 amount of replay keeps the loop from its heartbeats.
+
+A store is flushed every `FLUSH_INTERVAL_S`. That makes small files, but keeps the replay after a
+crash short. The records since the last flush are not safe to trim.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ would make each follower read it for each write. But most services use the same 
 objects, and one row that exists also brings the block with its neighbours.
 
 All this is a hint: the reads on the loop follow as without it. Driven by the partition's store.
+
+With more data than memory, the loop still waits for the disk at lazy reads of state, at journals,
+and at the expiries of a follower. It also waits while a partition's database opens.
 """
 
 from __future__ import annotations

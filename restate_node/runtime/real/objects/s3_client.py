@@ -3,6 +3,11 @@
 The library is imported there too, at the first request: a node without a bucket never pays its
 forty megabytes. `run` may be cancelled; the request is then cancelled on its own loop.
 
+The library is aiobotocore, because it finds credentials as AWS's own tools do, and also calls
+Lambda. It has no transfer manager, so `s3` bounds the memory of uploads, and resumes downloads. It
+has no public way to set credentials or a TLS context. So we use private parts, which a new version
+may change, and `pyproject.toml` allows only versions below 4.
+
 Driven by `runtime.real.objects.s3`.
 """
 

@@ -18,6 +18,11 @@ collection its flushes make no blob files, and the compaction of several flushes
 A compaction of the whole store does not wait for that much waste: an operator has asked for it, or
 the disk is nearly full.
 
+Log records from 128 bytes lie in blob files, so that a trim writes only pointers. That costs the
+CPU time of a checksum, and a corrupted block of pointers affects about 200 batches. The rows of a
+partition lie there from 1 KiB. An uncached scan then reads the disk for each row, and a snapshot
+needs a request for each file.
+
 Driven by `store`, after flushes and compactions.
 """
 

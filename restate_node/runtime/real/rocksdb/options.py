@@ -17,6 +17,16 @@ What the two kinds of store need differs:
     without                    overwritten in place (partition state), and flushed in small pieces.
                                So the levels begin small. The newest sorted files are compressed
                                with LZ4, and all else with zstd
+
+A partition's levels begin at 2 MiB, and each is four times the former: small flushes are merged
+with small levels, but a scan reads more levels. zstd halves text that LZ4 leaves as it is, for CPU
+time that is mostly in background threads. The log store flushes in writes of 512 KiB. That is
+slower, but with 4 MiB the p99 of a sync is three times as high.
+
+The write-ahead log is not recycled, although a sync of a reused file is faster. RocksDB takes
+corruption in the middle of such a file for its end, and opens the store without an error. Reused
+files also keep trimmed records on an idle node, and rule out the unlogged writes that keep large
+batches off the loop.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@
 A command is shown field by field, so a new one needs no code here. Bytes count as a payload unless
 their field is known to hold an id. Without `with_payloads`, a payload is only its size, and headers
 and the metadata of failures are only their number. Headers with credentials are never shown.
+
+Keys and the messages of failures are always shown. A value above 1 MiB appears as `piece` records,
+and then a record with `in_pieces`.
 """
 
 from __future__ import annotations
