@@ -13,6 +13,7 @@ A test compares the pages with what this makes.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby
 from os.path import relpath
@@ -103,8 +104,12 @@ This page explains each finding of [`restatectl doctor`](../guide/troubleshootin
   state, keys, headers, secrets or messages of handlers.
 
 The codes below never change."""
-SHARED_ROWS_MIN: Final = 6
-"""A table repeats fewer rows than this, because a link would only cost the reader time."""
+SHARED_ROWS_MIN: Final = 5
+"""A section repeats fewer rows than this, because a link would only cost the reader time."""
+COMMON_SECTIONS_MIN: Final = 4
+"""A row that so many sections have is explained once, at the top of its page."""
+Rows = dict[str, str]
+"""The line of each option or column, by its name. It is empty if the name needs no explanation."""
 INVARIANTS: Final = re.compile(r"(?<=<!-- invariants -->\n).*(?=<!-- end of invariants -->)", re.S)
 
 
@@ -126,21 +131,26 @@ def _options() -> Iterator[str]:
     yield OPTIONS_HEAD
     reloaded = set(reloaded_keys(NodeOptions()))
     options = sorted(walk(NodeOptions()), key=lambda found: found[0].rpartition(".")[0])
+    shown: dict[str, Rows] = {}
     for table, group in groupby(options, key=lambda found: found[0].rpartition(".")[0]):
-        yield from (
-            "",
-            f"## {table or 'Node'}",
-            "",
-            "| option | default | reload | meaning |",
-            "|---|---|---|---|",
-        )
-        for key, about, value in group:
-            yield _row(
-                f"`{key}`",
-                _default(about, value),
-                "yes" if key in reloaded else "no",
-                _meaning(about),
+        prefix = table and f"{table}."
+        rows = {
+            key.removeprefix(prefix): _row(
+                _default(about, value), "yes" if key in reloaded else "no", _meaning(about)
             )
+            for key, about, value in group
+        }
+        source = max(shown, key=lambda one: len(shown[one].items() & rows.items()), default="")
+        same = [name for name in rows if shown.get(source, {}).get(name) == rows[name]]
+        shown[table] = rows
+        yield f"\n## {table or 'Node'}"
+        if len(same) >= SHARED_ROWS_MIN:
+            keys = ", ".join(f"`{prefix}{name}`" for name in same)
+            link = f"[{source}](#{source.replace('.', '')})"
+            yield f"\nThese options have the defaults and meanings of those of {link}: {keys}."
+            rows = {name: row for name, row in rows.items() if name not in same}
+        yield "\n| option | default | reload | meaning |\n|---|---|---|---|"
+        yield from (f"| `{prefix}{name}` {row}" for name, row in rows.items())
 
 
 def _default(about: Setting, value: Any) -> str:
@@ -150,7 +160,7 @@ def _default(about: Setting, value: Any) -> str:
 
 
 def _meaning(about: Setting) -> str:
-    if about.choices is None:
+    if about.choices is None or all(f"{c.value}: " in about.documentation for c in about.choices):
         return about.documentation
     return f"{about.documentation} Values: " + ", ".join(f"`{c.value}`" for c in about.choices)
 
@@ -166,17 +176,23 @@ def _metrics() -> Iterator[str]:
 
 def _tables() -> Iterator[str]:
     yield TABLES_HEAD
-    shown: dict[str, dict[str, str]] = {}
+    heads = ("| column | type | meaning |", "|---|---|---|")
+    rows = {
+        table.name: {
+            f"`{column.name}`": _row(f"`{column.name}`", column.type.value, column.meaning)
+            for column in table.columns
+            if column.meaning
+        }
+        for table in (*USER_TABLES, *CLUSTER_TABLES)
+    }
+    common = _common_rows(rows)
+    yield from ("\n## Common columns\n", *heads, *common.values())
+    shown: dict[str, Rows] = {}
     for title, tables in (("Services and invocations", USER_TABLES), ("Cluster", CLUSTER_TABLES)):
         yield f"\n## {title}"
         for table in tables:
             yield f"\n### `{table.name}`\n\n{table.meaning}"
-            rows = {
-                f"`{column.name}`": _row(f"`{column.name}`", column.type.value, column.meaning)
-                for column in table.columns
-                if column.meaning
-            }
-            yield from _new_rows(table.name, ("column", "type", "meaning"), rows, shown)
+            yield from _new_rows(table.name, "columns", heads, rows[table.name], common, shown)
             if null := [f"`{column.name}`" for column in table.columns if not column.meaning]:
                 yield f"\nAlways null: {', '.join(null)}."
 
@@ -200,7 +216,7 @@ def _commands() -> Iterator[str]:
     yield COMMANDS_HEAD
     root = get_command(build_app())
     context = root.make_context("restatectl", [], resilient_parsing=True)
-    common = [parameter.opts for parameter in root.params]
+    of_all = [parameter.opts for parameter in root.params]
     commands = dict(_leaves(root, context))
     yield from ("", "| topic | commands |", "|---|---|")
     topics: dict[str, list[str]] = {}
@@ -210,15 +226,20 @@ def _commands() -> Iterator[str]:
         topics.setdefault(f"`{topic}`" if verb else "the cluster, and this manual", []).append(link)
     for topic, links in topics.items():
         yield _row(topic, ", ".join(links))
-    yield from ("", "## Options of all commands")
-    yield from _new_rows("", ("option", "meaning"), _parameters(root, []), {})
-    shown: dict[str, dict[str, str]] = {}
+    yield from ("\n## Options of all commands\n", *_parameters(root, []).values())
+    rows = {name: _parameters(command, of_all) for name, command in commands.items()}
+    common = _common_rows(rows)
+    yield from (
+        "\n## Common options\n\nSeveral commands have these options.\n",
+        *common.values(),
+    )
+    shown: dict[str, Rows] = {}
     for name, command in commands.items():
         paragraphs = [_paragraph(text) for text in command.help.split("\n\n")]
         bare_example = _paragraph(f"\b\nExample:\nrestatectl {name}")
         yield f"\n## {name}"
         yield from (f"\n{text}" for text in paragraphs if text != bare_example)
-        yield from _new_rows(name, ("option", "meaning"), _parameters(command, common), shown)
+        yield from _new_rows(name, "options", (), rows[name], common, shown)
 
 
 def _paragraph(text: str) -> str:
@@ -246,22 +267,42 @@ def _leaves(command: Any, context: Any, path: str = "") -> Iterator[tuple[str, A
             yield path + name, found
 
 
-def _parameters(command: Any, common: list[list[str]]) -> dict[str, str]:
-    """The rows of a command's own options, by their first names."""
-    return {
-        f"`{parameter.opts[0]}`": _row(
-            ", ".join(f"`{name}`" for name in parameter.opts),
-            getattr(parameter, "help", None) or "",
-        )
-        for parameter in command.params
-        if parameter.opts not in common
-    }
+def _parameters(command: Any, left_out: list[list[str]]) -> Rows:
+    """The lines of a command's own options, by their first names."""
+    rows: Rows = {}
+    for parameter in command.params:
+        if parameter.opts not in left_out:
+            names = ", ".join(f"`{name}`" for name in parameter.opts)
+            meaning = " ".join((getattr(parameter, "help", None) or "").split())
+            rows[f"`{parameter.opts[0]}`"] = meaning and f"- {names}: {meaning}"
+    return rows
+
+
+def _common_rows(sections: dict[str, Rows]) -> Rows:
+    """The rows that many sections have. Of the rows with one name, the most frequent one."""
+    counts = Counter(item for rows in sections.values() for item in rows.items() if item[1])
+    common: Rows = {}
+    for (name, row), count in counts.most_common():
+        if count >= COMMON_SECTIONS_MIN and not _is_only_in_similar_sections(name, row, sections):
+            common.setdefault(name, row)
+    return dict(sorted(common.items()))
+
+
+def _is_only_in_similar_sections(name: str, row: str, sections: dict[str, Rows]) -> bool:
+    """Whether the row occurs only in sections that can all refer to the first of them."""
+    first, *others = (rows.items() for rows in sections.values() if rows.get(name) == row)
+    return all(len(first & rows) >= SHARED_ROWS_MIN for rows in others)
 
 
 def _new_rows(
-    section: str, heads: tuple[str, ...], rows: dict[str, str], shown: dict[str, dict[str, str]]
+    section: str,
+    noun: str,
+    heads: tuple[str, ...],
+    rows: Rows,
+    common: Rows,
+    shown: dict[str, Rows],
 ) -> Iterator[str]:
-    """The table of a section. Rows that an earlier section in `shown` explains are only named."""
+    """The rows of a section. Those in `common`, or in an earlier section in `shown`, are named."""
     shared = {
         earlier: [name for name, row in rows.items() if its_rows.get(name) == row]
         for earlier, its_rows in shown.items()
@@ -269,11 +310,20 @@ def _new_rows(
     source = max(shared, key=lambda earlier: len(shared[earlier]), default="")
     if len(names := shared.get(source, [])) >= SHARED_ROWS_MIN:
         link = f"[`{source}`](#{source.replace(' ', '-')})"
-        yield f"\nIt has these {heads[0]}s of {link}: {', '.join(names)}."
+        others = [name for name in shown[source] if name not in rows]
+        if len(names) <= len(others):
+            yield f"\nIt has these {noun} of {link}: {', '.join(names)}."
+        else:
+            yield f"\nIt has the {noun} of {link}{', except ' * bool(others)}{', '.join(others)}."
         rows = {name: row for name, row in rows.items() if name not in names}
-    shown[section] = rows
-    if rows:
-        yield from ("", _row(*heads), "|---" * len(heads) + "|", *rows.values())
+    else:
+        shown[section] = rows
+    if bare := [name for name, row in rows.items() if not row]:
+        yield f"\nArguments: {', '.join(bare)}."
+    if names := [name for name, row in rows.items() if common.get(name) == row]:
+        yield f"\n[Common {noun}](#common-{noun}): {', '.join(names)}."
+    if own := [row for name, row in rows.items() if row and name not in names]:
+        yield from ("", *heads, *own)
 
 
 def _invariants() -> Iterator[str]:
