@@ -56,6 +56,8 @@ class OldServer:
     def __init__(self) -> None:
         self.tables = defaultdict(list)
         self.services = services()
+        self.sdk_version = "restate-sdk-go/v1.2.1"
+        self.dry_run_file = Path("missing")
         self.results = {}
         self.delivered_until_ms = 0
 
@@ -108,8 +110,9 @@ class OldServer:
 
     def plan(self, *, is_stopped=True):
         """The planner after its work, and the commands with their partition keys."""
-        registry = SourceRegistry([DeploymentView("dp_old", self.services)], self.services)
-        spool, saved = Spool(), DryRunFile(Path("missing"), "old", may_create=False)
+        deployment = DeploymentView("dp_old", self.services, sdk_version=self.sdk_version)
+        registry = SourceRegistry([deployment], self.services)
+        spool, saved = Spool(), DryRunFile(self.dry_run_file, "old", may_create=False)
         saved.save_delivery(self.delivered_until_ms)
         translator = Translator(journal_codec, registry, (ALL_KEYS,))
         planner = Planner(self, spool, saved, translator, is_stopped=is_stopped)

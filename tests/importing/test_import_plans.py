@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from functools import partial
 from random import Random
@@ -13,15 +14,28 @@ from restate_node.protocol.importing import splitting
 from restate_node.protocol.importing.digests import Tally, digest_page
 from restate_node.protocol.importing.refusals import Cause
 from restate_node.protocol.importing.validation import objection
+from restate_node.protocol.partition.effects import OperationApplied
+from restate_node.protocol.partition.invocations.journal_prefix import preview
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.value_table import large_value_in, pieces_of
+from restate_node.roles.admin.replay.replayer import Replayer
+from restate_node.roles.worker.leader.journal_pages import read_part
 from restate_node.roles.worker.queries.invocation_rows import _invoked_as
 from restate_node.types import wal
 from restate_node.types.execution.imports import ImportedEntry, ImportedStage
-from restate_node.types.execution.invocations import Failure, Success, id_text, partition_key_of_id
+from restate_node.types.execution.invocations import (
+    UNKNOWN_SEED,
+    Failure,
+    Success,
+    id_text,
+    partition_key_of_id,
+)
 from restate_node.types.execution.journal import Entry, MessageType, SignalIndex
 from restate_node.types.execution.large_values import INLINE_BYTES_MAX, new_reference
+from restate_node.types.execution.replays import ReplaySkipped
 from restate_node.types.execution.targets import Target, TargetKind
+from restate_node.types.messages.invocations import ControlAction, ControlStatus, PreviewRestart
+from restate_node.types.messages.journals import ReadJournal
 from restate_node.wire import journal_codec
 from restate_node.wire.pb import service_protocol_pb2 as pb
 from restate_node.wire.value_splitter import split_entry, with_values
@@ -32,6 +46,8 @@ from tests.protocol.partition.ledger import DAY_MS, Ledger
 GREET = Target(TargetKind.SERVICE, "Greeter", "greet")
 ADD = Target(TargetKind.OBJECT_EXCLUSIVE, "Counter", "add", "k")
 RUN = Target(TargetKind.WORKFLOW_RUN, "Signup", "run", "ann")
+STATUS = Target(TargetKind.WORKFLOW_SHARED, "Signup", "status", "ann")
+REJECTION = Failure(403, "no", (("why", "stock"),))
 HOLDS = (True, False, 0, 0)
 LARGE = b"x" * (INLINE_BYTES_MAX + 1)
 
@@ -122,7 +138,7 @@ def test_each_wait_ends_here(scope):
     sleeper = old.add(greet, "suspended", sdk.sleep(NOW_MS + 5, 2), **on_2)
     promised = old.add(run, "suspended", sdk.get_promise("p", 2), **on_2)
     signalled = old.add(greet, "suspended", **waiting(SignalIndex=17))
-    shared = old.add(replace(run, kind=TargetKind.WORKFLOW_SHARED, handler="status"), "invoked")
+    shared = old.add(replace(STATUS, scope=scope), "invoked")
     ledger = imported(old)
     signal = wal.Notify(signalled, journal_codec.signal(SignalIndex(17), Success(b"")))
     ledger.now_ms += 5
@@ -213,6 +229,104 @@ def test_a_repeated_record_undoes_no_write():
     assert (ledger.state("Counter", "k"), ledger.stage(holder)) == ({"n": b"100"}, Stage.COMPLETED)
 
 
+@pytest.mark.parametrize(
+    "columns", [{"created_using_restate_version": "1.7.12"}, {"restarted_from": id_text(bytes(24))}]
+)
+def test_no_handler_gets_a_guessed_seed(columns):
+    """Goal: only what needs an unknown seed is refused. How: a succeeded call, used again."""
+    old = OldServer()
+    ended = old.add(GREET, "completed", sdk.run(1), sdk.ran(1, b""), sdk.output(b"out"), **columns)
+    ledger, new = imported(old), old.id_of(GREET, 99)
+    assert ledger.outcome(ended) == Success(b"out")
+
+    def restart(entries):
+        action = ControlAction.RESTART_AS_NEW
+        command = wal.ApplyControl(b"t", ended, action, "dp_old", new, entries, 7)
+        ledger.write(partition_key_of_id(ended), command)
+        return ledger.of(OperationApplied)[-1].status
+
+    refused = preview(ledger.rows, journal_codec, PreviewRestart(0, ended, 2)).status
+    assert refused is restart(2) is ControlStatus.SEED_UNKNOWN
+    assert restart(0) is ControlStatus.DONE
+    assert ledger.find(new).random_seed != UNKNOWN_SEED
+    journal = read_part(ledger.rows, ReadJournal(0, ended), None, runs_step=False).journal
+    verdict = asyncio.run(Replayer(None, None).proof(journal, None, None))
+    assert verdict == ReplaySkipped("it was imported without its random seed")
+
+
+def _rejected(old):
+    old.tables["sys_promise"].append(("Signup", "ann", None, "p", None, "[403] no"))
+
+
+def _rejecting():
+    failure = pb.Failure(code=403, message="no", metadata=[{"key": "why", "value": "stock"}])
+    message = pb.CompletePromiseCommandMessage(
+        key="p", completion_failure=failure, result_completion_id=1
+    )
+    answer = journal_codec.completion(MessageType.COMPLETE_PROMISE_COMPLETION, 1, None)
+    return Entry(MessageType.COMPLETE_PROMISE_COMMAND, message.SerializeToString()), answer
+
+
+def _reading(name):
+    answer = journal_codec.completion(MessageType[f"{name}_PROMISE_COMPLETION"], 1, REJECTION)
+    return Entry(MessageType[f"{name}_PROMISE_COMMAND"], sdk.get_promise("p", 1).payload), answer
+
+
+def promises(old):
+    planner, commands = old.plan()
+    assert not planner.refusals.names
+    return [one.promises for _, one in commands if isinstance(one, wal.ImportState)]
+
+
+@pytest.mark.parametrize("entries", [_rejecting(), _reading("GET"), _reading("PEEK")])
+def test_a_rejection_keeps_its_metadata(entries, tmp_path):
+    """Goal: any journal gives it, even if it expires after the dry run. How: each command."""
+    old = OldServer()
+    old.dry_run_file = tmp_path / "saved"
+    old.dry_run_file.touch()
+    _rejected(old)
+    old.add(STATUS, "completed", *entries, sdk.output(b""))
+    assert promises(old) == [{"p": REJECTION}]
+    assert not old.plan(is_stopped=False)[0].refusals.names
+    del old.tables["invocations"], old.tables["sys_journal"]
+    assert promises(old) == [{"p": REJECTION}]
+
+
+@pytest.mark.parametrize(
+    ("sdk_version", "is_moved"),
+    [
+        ("restate-sdk-python/1.5.5", True),
+        ("restate-sdk-typescript/1.9.0", True),
+        ("restate-sdk-java/2.12.0_abcdef", True),
+        ("restate-sdk-rust/0.14.0", True),
+        ("restate-sdk-typescript/1.20.0", False),
+        ("restate-sdk-python/unknown", False),
+        ("restate-sdk-go/v1.2.1", False),
+        (None, False),
+    ],
+)
+def test_a_rejection_without_a_journal(sdk_version, is_moved):
+    """Goal: it moves only if it cannot have metadata. How: the SDK of its deployment."""
+    old = OldServer()
+    old.sdk_version = sdk_version
+    _rejected(old)
+    if is_moved:
+        assert promises(old) == [{"p": Failure(403, "no")}]
+    else:
+        assert list(old.plan()[0].refusals.names) == [Cause.UNKNOWN_METADATA]
+
+
+@pytest.mark.parametrize("missing", ["SELECT id, modified_at", "completion_failure IS NOT NULL"])
+def test_a_dry_run_accepts_a_rejection_during_its_reading(missing):
+    """Goal: a busy server gets no false refusal. How: a journal changes, or the promise is new."""
+    old = OldServer()
+    _rejected(old)
+    old.add(RUN, "invoked")
+    query = old.query
+    old.query = lambda text, columns=(): iter([[]]) if missing in text else query(text, columns)
+    assert not old.plan(is_stopped=False)[0].refusals.names
+
+
 def _call_without_callee(old):
     old.add(GREET, "invoked", *calling(old.id_of(GREET, 99)))
 
@@ -262,6 +376,7 @@ KNOWN_EARLY = [
     (_running(created_using_restate_version="1.7.12"), Cause.UNKNOWN_SEED),
     (_running(restarted_from=id_text(bytes(24))), Cause.UNKNOWN_SEED),
     (_failed_under_1_7, Cause.UNKNOWN_SEED_OF_FAILED),
+    (_rejected, Cause.UNKNOWN_METADATA),
     (_running(pinned_service_protocol_version=4), Cause.OLD_PROTOCOL),
     (_running(pinned_deployment_id="dp_removed"), Cause.NO_DEPLOYMENT),
     (_running(idempotency_key="another"), Cause.FOREIGN_ID),

@@ -138,8 +138,8 @@ class Trial:
             self.send(name, f"Order/{name}/run/send", plan)
         if is_1_8:
             self.send("scoped", "restate/scope/acme/send/Order/scoped/run", {"sleep_ms": SLEEP_MS})
-        for key, text in ("early", "yes"), ("rejected", "no"):
-            assert ask(f"{OLD_INGRESS}/Order/{key}/answer", text)[0] == 200
+        assert ask(f"{OLD_INGRESS}/Order/early/answer", "yes")[0] == 200
+        self.send("rejection", "Order/rejected/answer/send", "no")
         until(lambda: sum("paused begins" in line for line in whole_lines(self.ledger)), "it runs")
         self.paused = ("paused", "paused lock") if is_1_8 else ("paused",)
         for name in self.paused:
@@ -148,10 +148,11 @@ class Trial:
         wanted |= dict.fromkeys(self.paused, "paused")
         wanted |= dict.fromkeys(("delayed", "cancelled"), "scheduled")
         wanted |= dict.fromkeys(("ended", "failed", "bare", "bare-failure"), "completed")
-        wanted |= {f"queued {name}": "inboxed" for name in "abcde"}
+        wanted |= {"rejection": "completed"} | {f"queued {name}": "inboxed" for name in "abcde"}
         until(lambda: self.statuses(OLD_ADMIN) == wanted, f"the states are {wanted}")
         assert self.control("bare", "purge-journal") == 200
         assert self.control("bare-failure", "purge-journal") == 200
+        assert self.control("rejection", "purge-journal") == 200
         return wanted
 
     def control(self, name, verb, admin=OLD_ADMIN):

@@ -37,6 +37,11 @@ QUIET_MS: Final = 5_000
 """An outbox with a backlog delivers a message at least this often."""
 _SIGNALS: Final = (MessageType.SEND_SIGNAL_COMMAND, MessageType.COMPLETE_AWAKEABLE_COMMAND)
 _CALLS: Final = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
+_PROMISES: Final = (
+    MessageType.GET_PROMISE_COMMAND,
+    MessageType.PEEK_PROMISE_COMMAND,
+    MessageType.COMPLETE_PROMISE_COMMAND,
+)
 
 
 class Wait(NamedTuple):
@@ -69,7 +74,7 @@ class Traffic:
     )
     signals_received: list[bytes] = field(default_factory=list[bytes])
     rejections: dict[str, Failure] = field(default_factory=dict[str, Failure])
-    """The promises that it has rejected. Only a journal has the metadata of their failures."""
+    """The rejected promises that it has written or read. No table has their metadata."""
     last_command_ms: int = 0
 
 
@@ -97,7 +102,7 @@ def traffic_of(codec: JournalCodec, journal: list[JournalRow]) -> Traffic:
         elif entry.kind == MessageType.SIGNAL_NOTIFICATION:
             signal = _signal(codec.notification_id(entry), codec.outcome(entry))
             found.signals_received.append(signal)
-        elif entry.kind == MessageType.COMPLETE_PROMISE_COMMAND:
+        elif entry.kind in _PROMISES:
             _add_rejection(found, codec, entry, answers)
     for completion, entry in still_open.items():
         match codec.meaning(entry):
@@ -127,10 +132,14 @@ def _add_rejection(
     found: Traffic, codec: JournalCodec, entry: Entry, answers: dict[int, Entry]
 ) -> None:
     meaning = codec.meaning(entry)
-    if isinstance(meaning, does.CompletePromise) and isinstance(meaning.outcome, Failure):
-        answer = answers.get(meaning.completion)
-        if answer is not None and not isinstance(codec.outcome(answer), Failure):
-            found.rejections[meaning.name] = meaning.outcome
+    assert isinstance(meaning, does.GetPromise | does.PeekPromise | does.CompletePromise), entry
+    if (answer := answers.get(meaning.completion)) is None:
+        return
+    outcome = codec.outcome(answer)
+    if isinstance(meaning, does.CompletePromise):
+        outcome = None if isinstance(outcome, Failure) else meaning.outcome
+    if isinstance(outcome, Failure):
+        found.rejections[meaning.name] = outcome
 
 
 def _signal(signal: NotificationId, outcome: Outcome | None) -> bytes:

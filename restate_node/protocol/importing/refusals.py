@@ -58,6 +58,11 @@ class Cause(Enum):
         "Purge its journal at the old server with PATCH /invocations/ID/purge-journal, or wait "
         "until that expires",
     )
+    UNKNOWN_METADATA = (
+        "no journal has the failure of a rejected promise, and its SDK may have added metadata",
+        "At the old server, call a shared handler that peeks at the promise and keeps its journal, "
+        "and repeat the dry run. Or purge the workflow",
+    )
     FOREIGN_ID = (
         "an id does not follow from its key, so a repeated request would run again",
         f"{_END}. Then purge it",

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from restate_node.protocol.importing.seeds import release_of
 from restate_node.types.execution.handler_durations import NAMES
 from restate_node.types.execution.targets import TargetKind
 from restate_node.types.texts.durations import parse_duration_ms
@@ -21,6 +22,13 @@ _KINDS: Final[dict[tuple[str, str | None], TargetKind]] = {
     ("Workflow", "Workflow"): TargetKind.WORKFLOW_RUN,
     ("Workflow", "Shared"): TargetKind.WORKFLOW_SHARED,
 }
+_PLAIN_REJECTIONS: Final = {
+    "restate-sdk-java": (2, 12),
+    "restate-sdk-python": (1, 6),
+    "restate-sdk-rust": (0, 14),
+    "restate-sdk-typescript": (1, 19),
+}
+"""Up to these releases, an SDK rejects a promise with only a code and a message."""
 CUT_OFF_MS: Final = 30 * 60_000
 """How long the old server may be cut off from its services. Its default policy retries longer."""
 
@@ -65,9 +73,15 @@ class DeploymentView(msgspec.Struct, frozen=True):
     additional_headers: dict[str, str] | None = None
     metadata: dict[str, str] | None = None
     auth: Any = None
+    sdk_version: str | None = None
 
     def __repr__(self) -> str:
         return self.id
+
+    @property
+    def may_reject_with_metadata(self) -> bool:
+        sdk, _, version = (self.sdk_version or "").partition("/")
+        return not (0, 0) < release_of(version) <= _PLAIN_REJECTIONS.get(sdk, (0, 0))
 
     def registration(self, *, is_dry_run: bool) -> dict[str, Any]:
         """The body of `POST /deployments`. The old server has accepted any breaking change."""
@@ -92,6 +106,11 @@ class SourceRegistry:
         """The kind of a handler, in the pinned deployment or else in the latest one."""
         kinds = self._latest if pinned is None else self._kinds.get(pinned, {})
         return kinds.get((service, handler))
+
+    def has_plain_rejections(self, service: str) -> bool:
+        """Whether no deployment of a workflow can give metadata to a rejected promise."""
+        own = [one for one in self.deployments if any(s.name == service for s in one.services)]
+        return bool(own) and not any(one.may_reject_with_metadata for one in own)
 
     def not_on_newest(self) -> list[str]:
         """The services whose calls would go elsewhere once all deployments are registered."""

@@ -24,6 +24,7 @@ from restate_node.types.execution.imports import (
     ImportedWaiter,
 )
 from restate_node.types.execution.invocations import (
+    UNKNOWN_SEED,
     Caller,
     Failure,
     Invocation,
@@ -178,9 +179,11 @@ class Translator:
         if has_begun and row.pinned_service_protocol_version != 5:
             if not row.has_ended:
                 raise Refused(Cause.UNKNOWN_SEED)
-            if row.completion_failure is not None and entries > 1:
+            if row.completion_failure is None:
+                return UNKNOWN_SEED
+            if entries > 1:
                 raise Refused(Cause.UNKNOWN_SEED_OF_FAILED)
-        return seed_of_time(invocation, row.created_at)  # No handler continues with the former one.
+        return seed_of_time(invocation, row.created_at)  # No entry depends on the former one.
 
     def _pin(self, row: SourceInvocation) -> PinnedDeployment | None:
         deployment, version = row.pinned_deployment_id, row.pinned_service_protocol_version

@@ -53,6 +53,7 @@ from restate_node.types.execution.attempts import (
     MalformedMessage,
     SessionStart,
 )
+from restate_node.types.execution.invocations import UNKNOWN_SEED
 from restate_node.types.execution.journal import Entry
 from restate_node.types.execution.replays import (
     CHECK_HEADER,
@@ -60,6 +61,7 @@ from restate_node.types.execution.replays import (
     Journal,
     Mismatch,
     MismatchCause,
+    ReplaySkipped,
     Verdict,
 )
 from restate_node.types.execution.schema import Deployment, InputRules, Schema
@@ -75,6 +77,7 @@ SILENCES_MAX: Final = 2
 """After this many replays in a row without an answer, a handler gets no more."""
 _ON_SHARED_CORE: Final = (PYTHON_SDK, "restate-sdk-typescript")
 """The SDKs that execute no step while a command is left to replay."""
+_WITHOUT_SEED: Final = ReplaySkipped("it was imported without its random seed")
 
 _Result = TypeVar("_Result")
 
@@ -142,6 +145,8 @@ class Replayer:
         is_replaced = own is not None and self.replaces(code, own)
         if not has_progress(journal):
             return await self._in_thread(partial(_input_mismatch, journal, code, own, is_replaced))
+        if journal.random_seed == UNKNOWN_SEED:
+            return _WITHOUT_SEED
         if own is not None and (is_replaced or _input_of(journal, own) is None):
             own = None
         new = await self.ending(journal, code)

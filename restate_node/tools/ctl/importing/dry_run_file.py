@@ -1,7 +1,8 @@
 """The file in which a dry run leaves what only a working server tells.
 
 That is the results whose journals have expired, which only the ingress has, and the time up to
-which all messages were delivered (`protocol.importing.outboxes`).
+which all messages were delivered (`protocol.importing.outboxes`). It also has the failures of
+rejected promises, whose journals may expire before the import.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ from typing import Final
 import msgspec
 
 from restate_node.protocol.importing.source_rows import SourceInvocation
-from restate_node.types.execution.invocations import Outcome
+from restate_node.tools.ctl.importing.spool import Owner
+from restate_node.types.execution.invocations import Failure, Outcome
 
 _TABLES: Final = """
 CREATE TABLE IF NOT EXISTS results (id, completed_at, outcome, PRIMARY KEY (id, completed_at));
+CREATE TABLE IF NOT EXISTS rejections (promise PRIMARY KEY, failure);
 CREATE TABLE IF NOT EXISTS delivered (cluster PRIMARY KEY, until_ms);
 """
 
@@ -44,6 +47,16 @@ class DryRunFile:
     def save_result(self, row: SourceInvocation, outcome: Outcome) -> None:
         values = row.id, row.completed_at, msgspec.msgpack.encode(outcome)
         self._database.execute("INSERT INTO results VALUES (?, ?, ?)", values)
+
+    def rejection(self, owner: Owner, name: str) -> Failure | None:
+        query = "SELECT failure FROM rejections WHERE promise = ?"
+        promise = msgspec.msgpack.encode((self._cluster, owner, name))
+        found = self._database.execute(query, (promise,)).fetchone()
+        return found and msgspec.msgpack.decode(found[0], type=Failure)
+
+    def save_rejection(self, owner: Owner, name: str, failure: Failure) -> None:
+        values = map(msgspec.msgpack.encode, ((self._cluster, owner, name), failure))
+        self._database.execute("REPLACE INTO rejections VALUES (?, ?)", tuple(values))
 
     def delivered_until_ms(self) -> int:
         """0 if no dry run has seen this cluster at work."""

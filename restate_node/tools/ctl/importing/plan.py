@@ -12,6 +12,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Generator, Iterable
 from contextlib import contextmanager
+from functools import cache
 from itertools import groupby
 from typing import Any, Final, TypeVar
 
@@ -67,6 +68,7 @@ _PATCHES: Final = (
     "SELECT concat(service_name, '/', service_key) FROM sys_inbox WHERE id IS NULL",
 )
 _OWNER: Final = "service_name, service_key, scope"
+_REJECTED: Final = f"SELECT {_OWNER}, key FROM sys_promise WHERE completion_failure IS NOT NULL"
 
 
 class Planner:
@@ -89,15 +91,16 @@ class Planner:
         self._delivered_until_ms = saved.delivered_until_ms()
         self._paused_queues: dict[str, bool] = {}
         """Whether each paused queue has an invocation in a scope."""
+        self._has_plain_rejections = cache(translator.registry.has_plain_rejections)
         self.tally = Tally()
         self.refusals = Refusals()
         self.statuses = Counter[str]()
-        self.bare_rejections = 0
-        """The rejected promises of which no journal has the failure, and so its metadata."""
 
     async def read(self) -> None:
         """Copy the invocations, their journals and their queues."""
         admin, spool = self._admin, self._spool
+        if not self._is_stopped:
+            await self._copy("Reading promises", _REJECTED, spool.add_settled)
         # With fewer columns, Restate leaves `scheduled_start_at` empty.
         query, columns = "SELECT * FROM sys_invocation_status", SourceInvocation.__struct_fields__
         await self._copy("Reading invocations", query, spool.add_invocations, columns)
@@ -127,7 +130,9 @@ class Planner:
         spool, last_command_ms = self._spool, 0
         async for invocation, row, is_unchanged in _in_turns("Checking", spool.invocations()):
             self.statuses[row.status] += 1
-            if (row.journal_size or 0) > 1 and (self._is_stopped or is_unchanged):
+            if not (self._is_stopped or is_unchanged):
+                spool.unsettle(_owner(row))
+            elif (row.journal_size or 0) > 1:
                 with self._refusing(None):  # The second pass reports it.
                     last_command_ms = max(last_command_ms, self._note_traffic(invocation, row))
         spool.index_traffic()
@@ -163,18 +168,18 @@ class Planner:
         """Store what an invocation sends and waits for. Returns the time of its last command."""
         spool, journal = self._spool, self._journal(invocation, row)
         traffic = traffic_of(codec, journal)
-        owner = row.target_service_name, row.target_service_key or "", row.scope
+        owner = _owner(row)
         is_killed = bool(row.completion_failure) and failure_in(row.completion_failure) == KILLED
         spool.add_sent(invocation, traffic, row.completed_at if is_killed else None)
         for name, failure in traffic.rejections.items():
-            spool.add_promise(owner, name, failure, None)
+            spool.add_rejection(owner, name, failure, row.modified_at)
         target = self._translator.target(invocation, row)
         seed = self._translator.seed(invocation, row, len(journal))
         spool.add_calls((to, Caller(invocation, target, at, seed)) for to, at in traffic.calls)
         if row.has_ended:
             return traffic.last_command_ms
         for _, name in traffic.promises:
-            spool.add_promise(owner, name, None, invocation)
+            spool.add_promise_wait(owner, name, invocation)
         for callee, completion, is_call in traffic.waits:
             spool.add_wait(callee, Caller(invocation, target, completion, seed), is_call=is_call)
         return traffic.last_command_ms
@@ -251,16 +256,28 @@ class Planner:
 
     def _add_promises(self, rows: Rows) -> None:
         for service, key, scope, name, value, failure_text in rows:
-            recorded, waiter = self._spool.promise((service, key, scope), name)
+            recorded, waiter = self._spool.promise(owner := (service, key, scope), name)
             if waiter is not None and self._is_stopped:
                 self._refuse_sender(Cause.IN_OUTBOX, waiter, f"the promise {name!r}")
             with self._refusing(f"{service}/{key}"):
-                outcome = failure_in(failure_text) if failure_text else Success(value or b"")
-                if recorded and Failure(recorded.code, recorded.message) == outcome:
-                    outcome = recorded
-                elif failure_text:
-                    self.bare_rejections += 1
+                outcome = Success(value or b"")
+                if failure_text:
+                    outcome = self._rejection(owner, name, failure_in(failure_text), recorded)
                 self._add_object(ImportState(service, key, scope, {}, {name: outcome}))
+
+    def _rejection(
+        self, owner: Owner, name: str, bare: Failure, recorded: Failure | None
+    ) -> Failure:
+        """The failure of a promise with its metadata, which the table leaves out."""
+        known = recorded or self._saved.rejection(owner, name)
+        if known and Failure(known.code, known.message) == bare:
+            if not self._is_stopped:
+                self._saved.save_rejection(owner, name, known)
+            return known
+        is_judged = self._is_stopped or self._spool.is_settled(owner, name)
+        if is_judged and not self._has_plain_rejections(owner[0]):
+            raise Refused(Cause.UNKNOWN_METADATA, f"the promise {name!r}")
+        return bare
 
     def _add_object(self, command: ImportState) -> None:
         with self._refusing(f"{command.service}/{command.key}"):
@@ -302,6 +319,10 @@ class Planner:
                 store(batch)
                 meter.add(len(batch))
                 await asyncio.sleep(0)  # for Ctrl-C
+
+
+def _owner(row: SourceInvocation) -> Owner:
+    return row.target_service_name, row.target_service_key or "", row.scope
 
 
 async def _in_turns(title: str, items: Iterable[Item]) -> AsyncIterator[Item]:

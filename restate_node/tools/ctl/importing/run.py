@@ -180,11 +180,6 @@ async def make_plan(
             f"{old.dry_run_file} does not exist. If a dry run has written it elsewhere, name it "
             "with --dry-run-file before you unfreeze the old server"
         )
-    if planner.bare_rejections:
-        notes.append(
-            f"Rejected promises whose journals have expired: {planner.bare_rejections}. They keep "
-            "the code and the message of their failures. No table has any metadata of those"
-        )
     rules = deployments.read_rules(admin, refusals)
     found = planner.statuses, planner.tally.digests, refusals, notes
     plan = Plan(version.version, before, registry, usable, rules, *found, mark)

@@ -43,8 +43,9 @@ CREATE TABLE calls (callee, sender, caller);
 CREATE TABLE callees (callee, sender, at_ms, is_killed);
 CREATE TABLE signals_sent (receiver, signal, sender, at_ms);
 CREATE TABLE signals_received (receiver, signal);
-CREATE TABLE promises (owner, name, failure, waiter);
+CREATE TABLE promises (owner, name, failure, waiter, at_ms);
 CREATE INDEX promises_by_name ON promises (owner, name);
+CREATE TABLE settled (owner, name, PRIMARY KEY (owner, name));
 CREATE TABLE commands (rank, run_at, number, line, id, partition_key, command);
 """
 _SOURCE_INDEXES: Final = """
@@ -89,6 +90,10 @@ SELECT sender, receiver, 'a signal to' FROM signals_sent s JOIN invocations i ON
 WHERE status <> 'completed' GROUP BY receiver, signal HAVING max(at_ms) > :since AND count(*) > (
   SELECT count(*) FROM signals_received r WHERE r.receiver = s.receiver AND r.signal = s.signal
 )
+"""
+_PROMISE: Final = """
+WITH own AS (SELECT * FROM promises WHERE owner = ? AND name = ?)
+SELECT (SELECT failure FROM own ORDER BY at_ms DESC), (SELECT max(waiter) FROM own)
 """
 _ORDER: Final = "rank, run_at, number, rowid"
 _encode = msgspec.msgpack.Encoder().encode
@@ -136,6 +141,19 @@ class Spool:
         """Id, queue, whether it holds its key, whether it is delayed, and its two sort keys."""
         self._insert("places", [(_raw_id(text), *rest) for text, *rest in rows])
 
+    def add_settled(self, rows: Rows) -> None:
+        """Owner and name of the promises that a working server had rejected before the reading."""
+        found = [(_encode(row[:3]), row[3]) for row in rows]
+        self._database.executemany("REPLACE INTO settled VALUES (?, ?)", found)
+
+    def unsettle(self, owner: Owner) -> None:
+        """Note that a journal of this workflow has changed during the reading."""
+        self._execute("DELETE FROM settled WHERE owner = ?", (_encode(owner),))
+
+    def is_settled(self, owner: Owner, name: str) -> bool:
+        query = "SELECT count(*) FROM settled WHERE owner = ? AND name = ?"
+        return self._execute(query, (_encode(owner), name)).fetchone()[0] > 0
+
     def index_source(self) -> None:
         self._database.executescript(_SOURCE_INDEXES)
 
@@ -182,11 +200,11 @@ class Spool:
     def add_wait(self, callee: RawInvocationId, caller: Caller, *, is_call: bool) -> None:
         self._insert("waits", [(callee, caller.invocation, is_call, _encode(caller))])
 
-    def add_promise(
-        self, owner: Owner, name: str, failure: Failure | None, waiter: RawInvocationId | None
-    ) -> None:
-        """Note that a journal has rejected a promise, or waits for it."""
-        self._insert("promises", [(_encode(owner), name, failure and _encode(failure), waiter)])
+    def add_rejection(self, owner: Owner, name: str, failure: Failure, at_ms: int) -> None:
+        self._insert("promises", [(_encode(owner), name, _encode(failure), None, at_ms)])
+
+    def add_promise_wait(self, owner: Owner, name: str, waiter: RawInvocationId) -> None:
+        self._insert("promises", [(_encode(owner), name, None, waiter, None)])
 
     def index_traffic(self) -> None:
         self._database.executescript(_TRAFFIC_INDEXES)
@@ -207,9 +225,8 @@ class Spool:
         return found and msgspec.msgpack.decode(found[0], type=Caller)
 
     def promise(self, owner: Owner, name: str) -> tuple[Failure | None, RawInvocationId | None]:
-        """The failure of a promise in a journal, and an invocation that still waits for it."""
-        query = "SELECT max(failure), max(waiter) FROM promises WHERE owner = ? AND name = ?"
-        failure, waiter = self._execute(query, (_encode(owner), name)).fetchone()
+        """The failure of a promise in the newest journal, and an invocation that waits for it."""
+        failure, waiter = self._execute(_PROMISE, (_encode(owner), name)).fetchone()
         return failure and msgspec.msgpack.decode(failure, type=Failure), waiter
 
     def unanswered_waits(self) -> Iterator[tuple[RawInvocationId, RawInvocationId]]:
