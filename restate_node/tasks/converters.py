@@ -4,6 +4,11 @@
 
 The same rules serve both directions, so a caller refuses each value that a worker would. Where no
 annotation names a type, a tag does: `{"$job-type": ["UUID", "0000…"]}`. Plain JSON gets no tag.
+
+A subclass of `str` or `int`, such as a `StrEnum`, arrives as its base class if the annotation
+allows that class. Django's lazy text always arrives as `str`. A fixed offset loses its name, and a
+time without a zone loses its `fold`. A field whose default is `None` may be `None`, whatever its
+annotation says.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A job's process inherits its environment, directory, outputs and user from the server. So a worker
 starts another server when one of these has changed, and also when the server has ended.
+
+The server starts with the worker's first job that has a time limit, and ends after a minute without
+one. If it dies, no job fails.
 """
 
 from __future__ import annotations

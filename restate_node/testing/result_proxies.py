@@ -2,6 +2,9 @@
 
 Each is a dictionary or bytes. It also has the attributes of its typed form, is an instance of that
 type, and equals both forms. A copy has only the form of the wire.
+
+If a serde writes rows as CSV, `len(result)` and `result[0]` apply to the rows, unless the test has
+passed bytes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Lets a node tell whether this process is alive, even when its link cannot show that.
 
 For a cluster, a `watchdog` does that. An embedded node is on the same machine, and tests a lock.
+
+If a step kills the watchdog, and then holds the GIL until the lease expires, the step can run
+twice.
 """
 
 from __future__ import annotations

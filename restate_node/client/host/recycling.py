@@ -4,6 +4,9 @@ gunicorn replaces a worker only after its exit. A worker that waited for a step 
 meanwhile. So the worker goes on serving until a request finds no running step. The jobs of that
 request wait for the next worker. A step that is left at its exit all the same ends with the
 process: see `graceful_shutdown`.
+
+If that last request waits for the result of its calls, or lasts more than 5 s, their steps start in
+the old process. They then have only 5 s, or `stop_timeout_s`, after the request.
 """
 
 from __future__ import annotations

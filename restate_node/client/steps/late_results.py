@@ -2,6 +2,9 @@
 
 A paused invocation gets its next attempt after a repair, which usually replaces this process. The
 text of a stream needs an attempt, so a step that has written some waits for one.
+
+So does a step beyond the first 2,048 entries of the journal. Such results stay in memory, up to 256
+MiB in all. If the worker loses one, it logs a warning, and the step runs again.
 """
 
 from __future__ import annotations

@@ -13,6 +13,10 @@ shows only whether the code has waited or raised after all commands.
 
 `replay_continuation` compares the result with what the invocation does now. Driven by
 `roles.admin.replay.replayer`, which passes `wire.replay_entries` as the codec.
+
+A changed number of an awakeable is noticed only in an invocation that waits for that awakeable, and
+not also for a step. For a call that has recorded nothing, a schema counts as changed if it is gone,
+rejects the input, or has a new `pattern` or `format` that the node does not test.
 """
 
 from __future__ import annotations
