@@ -5,6 +5,14 @@
 With `--vs`, both servers get the same calls, and take turns in each round. The calls have
 idempotency keys, so they have the same ids on both. The benchmark fails if the servers answer a
 query differently, or have different invocations after a bulk action.
+
+Each server is one node with 24 partitions. Both get 30,000 calls on 1,000 objects, and one call
+that writes 10,000 keys. CPU time includes the node's query process. One round of each row:
+
+    a query         is repeated for 1.5 s through `POST /query`; the mean counts
+    cancel, purge   3,000 delayed or completed calls, on an idle server, in requests of 1,000
+    beside scans    one caller calls a handler that returns at once, while one client repeats the
+                    scan of all journals
 """
 
 from __future__ import annotations

@@ -245,14 +245,16 @@ def _commands() -> Iterator[str]:
 def _paragraph(text: str) -> str:
     """Format a paragraph of help.
 
-    Examples and JSON begin with a mark against wrapping, and a heading. JSON that only refers to
-    another command is a sentence.
+    Examples and JSON begin with a mark against wrapping, and a heading. A description of JSON in
+    words is a sentence. A single line of code needs no block.
     """
     if not text.startswith("\b"):
         return text
     heading, _, lines = text.removeprefix("\b\n").partition("\n")
-    if lines.lstrip().startswith("as "):
+    if not lines.lstrip().startswith(("{", "[", "restatectl")):
         return f"{heading} {' '.join(lines.split())}."
+    if "\n" not in lines and "`" not in lines:
+        return f"{heading} `{lines.strip()}`"
     return f"{heading}\n\n```text\n{dedent(lines)}\n```"
 
 

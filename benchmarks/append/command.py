@@ -3,6 +3,11 @@
 cases without a client ─▶ three nodes, of which this process is one, or their bare log plane
 cases with a client ────▶ three nodes, in turns with three of etcd and of NATS
 `--address` ────────────▶ a running cluster, for all cases
+
+A client sends a request for each append. Without one, this process appends to a log whose sequencer
+it is, as partition leaders do. A batch goes to all three log servers, and is acknowledged when two
+have synced it. After each round, `read_back` compares the bytes and the order of the records with
+the acknowledgements. A difference fails the run.
 """
 
 from __future__ import annotations

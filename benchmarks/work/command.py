@@ -1,6 +1,11 @@
 """`python -m benchmarks.work`: what a call costs a node, as counts that other load cannot change.
 
 `counts.json` has the recorded counts for each version of Python. Tests compare with them.
+
+The node's clock advances with each instruction that it executes. So a busy node batches as a real
+one does, and two runs agree within 1 %. The counts are bytecode instructions, callbacks of the
+loop, syncs, messages, and calls to stores and sockets. Callbacks and syncs cost CPU time without
+instructions, so read all columns.
 """
 
 from __future__ import annotations

@@ -114,7 +114,7 @@ class Tasks:
             time_zone: The time zone of `cron`. By default UTC.
             rerun_after_crash: If false, a job fails when a crash or a stop interrupts it.
             reuse_process: With `time_limit_s`, let a process run further jobs after this one.
-            retry_delay_s: With `retries`, the wait before the first retry. By default a second.
+            retry_delay_s: With `retries`, the wait before the second attempt. By default 1 s.
                 Each further wait is twice as long, up to 600 times the first.
 
         Raises:

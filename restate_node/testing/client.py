@@ -507,7 +507,7 @@ class Invocation:
         await self.client.control(self.raw_id, ControlAction.PAUSE)
 
     async def resume(self) -> None:
-        """Continue a paused invocation, or retry now. Raises NotFound, NotPossible."""
+        """Continue a paused invocation, or try again now. Raises NotFound, NotPossible."""
         await self.client.control(self.raw_id, ControlAction.RESUME)
 
     async def retry(

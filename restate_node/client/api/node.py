@@ -133,7 +133,7 @@ class EmbeddedNode:
 
     async def admin(self, method: str, path: str, body: object = None) -> Any:
         """Use any route of the admin API. After a lost connection, only reads and `PUT` are
-        retried.
+        repeated.
 
         Args:
             method: The HTTP method.

@@ -15,5 +15,8 @@
     admission       starts a handler only while none of its steps waits for a thread
     backpressure    keeps the work for which there is no thread on the node
 
-docs/contributing/code-map.md has the design, under "Steps and leases".
+The node manages attempts, and this package manages steps, by invocation and position in the
+journal. A leader *releases* an attempt when no step is open and all results are stored. The worker
+then forgets the invocation. After any other end, the worker holds a *lease* on the invocation, and
+the next attempt goes there. So a call without faults exchanges no further message.
 """

@@ -6,6 +6,8 @@
 
 The invocation continues in each case. Listening for a disconnect takes a task, so it begins only
 after `LISTEN_AFTER_S`. Most calls have ended by then. One timer serves all clients.
+
+A stopping node does not wait for a call whose partition has no leader that stays.
 """
 
 from __future__ import annotations

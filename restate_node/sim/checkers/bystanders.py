@@ -76,4 +76,4 @@ def _needless_waits(
                 return
 
 
-CHECKER = Checker("F5", "beside a stop, no other caller waits for a free key or slot", find)
+CHECKER = Checker("F5", "a bulk kill or cancellation keeps no free key or slot from others", find)

@@ -1,5 +1,7 @@
 """V2: when all faults are over, every replica catches up. It detects an active leader that applies
 nothing, which looks healthy otherwise.
+
+A replica that the controller has withdrawn need not catch up.
 """
 
 from __future__ import annotations

@@ -53,4 +53,4 @@ def _starts_in_a_stop(steps: list[StageReached]) -> Iterator[str]:
                 )
 
 
-CHECKER = Checker("O3", "no call of a stop gets a key or a slot that this stop has freed", find)
+CHECKER = Checker("O3", "a bulk kill or cancellation gives its calls no freed key or slot", find)

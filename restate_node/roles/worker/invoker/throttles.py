@@ -8,6 +8,9 @@ Each of the three is a line of waiters. Lines that share a bucket take turns, an
 of a host, because each line reserves only the token for its first waiter. So waiters that leave
 waste at most one token.
 
+Cancelled calls pass the throttle of actions. So do the actions on a worker or a node that stops. A
+resumed call waits for its turn like any other.
+
 Drives `protocol.partition.flow.token_bucket`.
 """
 
