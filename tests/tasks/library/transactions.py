@@ -11,6 +11,7 @@ from restate_node.tasks import JobNotFoundError
 
 django.setup()
 
+from restate_node.tasks.django.api import signals  # noqa: E402
 from tests.tasks.library.tasks import count, count_async, jobs  # noqa: E402
 
 for alias in ("default", "other"):
@@ -28,6 +29,14 @@ with transaction.atomic():
     committed = count.enqueue()
     assert statuses(rolled_back, committed) == [None, None]
 assert statuses(rolled_back, committed) == [None, "waiting"]
+
+announced = []
+signals.task_enqueued.connect(lambda task_result, **_: announced.append(task_result.id), weak=False)
+with transaction.atomic():
+    committed, point = count.enqueue(), transaction.savepoint()
+    rolled_back = count.enqueue()
+    transaction.savepoint_rollback(point)  # Django still calls back.
+assert announced == [committed.id]
 
 limited = jobs.task(name="limited", concurrency=1)(lambda: None)
 with transaction.atomic():
