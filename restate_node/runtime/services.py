@@ -117,6 +117,8 @@ class RequestHead(msgspec.Struct, frozen=True):
     key: str = ""
     """The key of the called object, if there is one. The signature covers it."""
     dispatch: DispatchInfo | None = None
+    groups: frozenset[int] = frozenset()
+    """The groups of an attempt on a worker, for `SlotReservation.holds_back`."""
 
 
 class ResponseHead(msgspec.Struct, frozen=True):

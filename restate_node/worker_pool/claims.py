@@ -13,7 +13,7 @@ from typing import Protocol, TypeAlias
 from restate_node.runtime.services import EndpointAddress, RequestHead
 from restate_node.worker_pool.link_exchange import ProcessId
 from restate_node.worker_pool.worker import SlotRequest as SlotRequest
-from restate_node.worker_pool.worker import SlottedExchange
+from restate_node.worker_pool.worker import SlotReservation, SlottedExchange
 
 
 class ClaimState(Enum):
@@ -30,6 +30,8 @@ class SlotClaim(Protocol):
     """
 
     state: ClaimState
+    reservation: SlotReservation | None
+    """That of the granted slot."""
 
     @property
     def process(self) -> ProcessId | None:

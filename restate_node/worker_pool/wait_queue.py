@@ -6,6 +6,8 @@ needed yet because other claims are still unanswered.
 A request that overflows also waits in a second queue, for the previous version. It takes the first
 slot that either queue gets.
 
+A slot with a `SlotReservation` stays unused while that holds back the next request.
+
 Under a throttle, a request gets its slot only with a token (`worker_pool.held_tokens`). The queue
 holds one for each claim at a node that may have room, and none for the claims at a full node.
 
@@ -18,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
@@ -114,6 +116,8 @@ class WaitQueue:
         """The requests that a worker has handed back. They are older than the others."""
         self._resumed = OrderedDict[asyncio.Future[SlottedExchange], None]()
         self._is_turn_of_resumed = False
+        self._reserved = deque[tuple[_CandidateNode, SlotClaim]]()
+        """The granted slots whose reservations have held back the next request."""
 
     def __len__(self) -> int:
         return len(self._waiters)
@@ -237,6 +241,8 @@ class WaitQueue:
             self._loop.call_soon(self._reroute_some, left, detail)
 
     def _claim_enough(self) -> None:
+        if self._reserved:
+            self._use_reserved()
         while self._waiters and (source := next_source(self._sources.values(), len(self._waiters))):
             if self._tokens and not (source.is_full or self._tokens.acquire_for_claim(self._asked)):
                 break
@@ -268,7 +274,34 @@ class WaitQueue:
         elif claim.state is ClaimState.GRANTED:
             del source.claims[claim]
             source.is_full = source.is_full and any(map(_is_queued, source.claims))
-            self._use_slot(source, claim)
+            if claim.reservation is not None and self._is_held_back(claim):
+                self._reserved.append((source, claim))
+                self._loop.call_at(claim.reservation.until_s, self._end_reservation, claim)
+            else:
+                self._use_slot(source, claim)
+
+    def _is_held_back(self, claim: SlotClaim) -> bool:
+        if claim.reservation is None or not self._waiters:
+            return False
+        opened = next(iter(self._next_line()))
+        # A request that has ended leaves the queue in a moment, and the next one may be held back.
+        return opened.done() or claim.reservation.holds_back(self._waiters[opened].head.groups)
+
+    def _end_reservation(self, claim: SlotClaim) -> None:
+        claim.reservation = None
+        self._claim_enough()
+
+    def _use_reserved(self) -> None:
+        while self._reserved:
+            source, claim = self._reserved[0]
+            is_usable = self._sources.get(source.holder) is source
+            if is_usable and self._is_held_back(claim):
+                return
+            self._reserved.popleft()
+            if is_usable:
+                self._use_slot(source, claim)
+            else:
+                claim.cancel()
 
     def _use_slot(self, source: _CandidateNode, claim: SlotClaim) -> None:
         lacks_token = self._tokens is not None and not self._tokens.acquire(1)
@@ -298,14 +331,19 @@ class WaitQueue:
 
     def _pop_waiter(self) -> tuple[asyncio.Future[SlottedExchange], _Waiter] | None:
         while self._waiters:
-            self._is_turn_of_resumed = bool(self._resumed) and not self._is_turn_of_resumed
-            line = self._resumed if self._is_turn_of_resumed else self._returned or self._waiters
+            line = self._next_line()
+            self._is_turn_of_resumed = line is self._resumed
             waiter = self._waiters.pop(opened := next(iter(line)))
             self._resumed.pop(opened, None)
             self._returned.pop(opened, None)
             if not opened.done():
                 return opened, waiter
         return None
+
+    def _next_line(self) -> Iterable[asyncio.Future[SlottedExchange]]:
+        if self._resumed and not self._is_turn_of_resumed:
+            return self._resumed
+        return self._returned or self._waiters
 
 
 def _is_queued(claim: SlotClaim) -> bool:

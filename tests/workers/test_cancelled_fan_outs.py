@@ -15,6 +15,8 @@ from restate_node.roles.admin.rest.batches import BatchExecutor
 from restate_node.sim.workloads.batch_operations import read_rows
 from restate_node.types.execution.batches import BatchAction, BatchPart, BatchRequest
 from restate_node.types.execution.invocation_filters import Selection
+from restate_node.types.options.invoker import InvokerOptions
+from restate_node.types.options.worker import WorkerOptions
 from restate_node.worker_pool.worker import RESERVED_S
 from tests.waiting import until
 from tests.workers.worker_world import WorkerProcess, WorkerWorld, run
@@ -153,6 +155,64 @@ def test_the_slot_of_a_stopped_call_is_reserved(nodes: int) -> None:
                 await asyncio.sleep(RESERVED_S / 2)
                 await client.run(client.node.admin("PATCH", f"/invocations/{call}/kill"))
         assert fan_out.begun == list(range(0, 12, 2))
+
+    run(scenario)
+
+
+async def fill(world: WorkerWorld, fan_out: FanOut, full: str, slots: int) -> WorkerProcess:
+    """Start a cluster whose only node, or whose worker for mail, has so many slots."""
+    if full == "node":
+        invoker = InvokerOptions(concurrent_invocations_limit=slots)
+        await world.cluster(worker=WorkerOptions(invoker=invoker))
+    else:
+        await world.cluster(3 if full == "worker of three nodes" else 1)
+    await world.connect(fan_out.apps[0], name="parent")
+    return await world.connect(
+        fan_out.apps[1], name="mail", slots=None if full == "node" else slots
+    )
+
+
+@pytest.mark.parametrize("full", ["node", "worker", "worker of three nodes"])
+def test_another_caller_gets_the_slot_at_once(full: str) -> None:
+    """Goal: a stop starts none of its calls, and leaves no slot empty. How: a client's call waits
+    behind those of a caller.
+    """
+    fan_out = FanOut(8)
+
+    async def scenario(world: WorkerWorld) -> None:
+        fan_out.client = client = await fill(world, fan_out, full, 3 if full == "node" else 1)
+        for bystander in (-1, -2):
+            fan_out.begun.clear()
+            fan_out.invocation = await send(client, "/Parent/spread", "calls")
+            await asyncio.sleep(5)
+            await send(client, "/Mail/one", bystander)
+            await asyncio.sleep(1)
+            running = list(fan_out.begun)
+            assert running and bystander not in running
+            await fan_out.stop("kill")
+            await until(lambda bystander=bystander: bystander in fan_out.begun, RESERVED_S / 2)
+            await asyncio.sleep(STEP_S)
+            assert set(fan_out.begun) == {*running, bystander}
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("full", ["node", "worker", "worker of three nodes"])
+def test_a_reservation_ends_and_passes_on(full: str) -> None:
+    """Goal: requests in the wrong order start nothing, and a call that none reaches begins."""
+    fan_out = FanOut(0)
+
+    async def scenario(world: WorkerWorld) -> None:
+        client = await fill(world, fan_out, full, 1)
+        calls = []
+        for number in range(4):
+            calls.append(await send(client, f"/Letter/{number}/write", number))
+            await asyncio.sleep(1)
+        for call in calls[:3]:
+            await client.run(client.node.admin("PATCH", f"/invocations/{call}/kill"))
+            await asyncio.sleep(RESERVED_S / 4)
+        assert fan_out.begun == [0]
+        await until(lambda: fan_out.begun == [0, 3], RESERVED_S / 2)
 
     run(scenario)
 

@@ -29,7 +29,7 @@ from restate_node.types.execution.invocations import RawInvocationId, id_text
 from restate_node.types.execution.rules import Limits, queue_id_text
 from restate_node.types.partition_keys import partition_key_of_scope
 
-_RESERVED: Final = "it is reserved until a cancellation or kill has reached all its calls"
+RESERVED: Final = "it is reserved until a cancellation or kill has reached all its calls"
 
 
 class Bottleneck(msgspec.Struct, frozen=True):
@@ -114,7 +114,7 @@ def _at_object(
         return f"its caller's earlier call {id_text(earlier)} was postponed, and goes first"
     holder = read_lock(tables, owner)
     assert holder is not None, "an inbox is empty while its key is free"
-    return _RESERVED if is_reservation(holder) else f"{id_text(holder)} holds it"
+    return RESERVED if is_reservation(holder) else f"{id_text(holder)} holds it"
 
 
 def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
@@ -126,7 +126,7 @@ def _in_queue(tables: TableReader, invocation: RawInvocationId) -> str:
     if queue.is_paused:
         cause = f"paused queue {queue_id_text(queue.id)}"
     else:
-        otherwise = "its turn" if queue.is_in_line else f"a slot: {_RESERVED}"
+        otherwise = "its turn" if queue.is_in_line else f"a slot: {RESERVED}"
         cause = bottleneck_of(tables, queue) or otherwise
     return f"{cause}, {_ahead(tree, queue, ticket)} before it"
 

@@ -29,17 +29,19 @@ A handler that cancels a call without being cancelled itself makes no stop: the 
 one that it has made room for.
 
 `lifecycle` and `commands.invocation_control` reserve, and `commands.reservations` releases. The
-slots of nodes and workers are no rows: the leader reserves those (`ReserveSlot`).
+slots of nodes and workers are no rows: the leader reserves those (`ReserveSlot`). They serve all
+partitions, so there a reservation is named by its *group*: its id without the partition key.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
 from restate_node.protocol.partition.apply_context import ApplyContext
+from restate_node.protocol.partition.effects import ReserveSlot
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
 from restate_node.protocol.partition.rows.journal_table import (
@@ -60,7 +62,7 @@ from restate_node.protocol.partition.rows.reservation_table import (
     with_queue,
     write_reservation,
 )
-from restate_node.protocol.partition.rows.tables import StateOwner
+from restate_node.protocol.partition.rows.tables import StateOwner, TableReader
 from restate_node.protocol.partition.rows.timer_table import Timer
 from restate_node.types.data_format import Feature
 from restate_node.types.execution.batches import BULK_STOPS
@@ -113,7 +115,7 @@ def reservation_of(
     return None
 
 
-def slot_reservations(
+def _slot_reservations(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int
 ) -> list[RawInvocationId]:
     """The ids under which a stop reserves this call's slots, which its callees may await, too."""
@@ -156,6 +158,19 @@ def _of_sender(invocation: RawInvocationId, record: InvocationRecord) -> RawInvo
 
 def _named(invocation: RawInvocationId, *names: bytes) -> RawInvocationId:
     return reservation_id(invocation, digest_of(*names) >> 64)
+
+
+def groups_of(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> frozenset[int]:
+    """The groups of the reservations that keep the slot of a node or worker from this call."""
+    if record.entries > record.commands and has_cancel_signal(tables, invocation):
+        return frozenset()  # The stop has reached it.
+    return _groups(_applying_to(invocation, record))
+
+
+def _groups(identities: Iterable[RawInvocationId]) -> frozenset[int]:
+    return frozenset(int.from_bytes(identity[-8:]) for identity in identities)
 
 
 def holding_key(
@@ -210,7 +225,7 @@ def reserve_slot(
     context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int
 ) -> None:
     """Reserve the slots of a running invocation that is about to free them, if others wait."""
-    for identity in slot_reservations(context, invocation, record, stop):
+    for identity in _slot_reservations(context, invocation, record, stop):
         if not context.has(Feature.OWN_CALLS):
             if (counter := context.flow.reserve(invocation)) is not None:
                 _open(context, identity, stop)
@@ -220,6 +235,15 @@ def reserve_slot(
             _open(context, identity, stop)
             for counter in context.flow.counters_of(invocation):
                 context.put(with_freed_slot(context.rows, identity, counter.key))
+
+
+def reserve_attempt_slots(
+    context: ApplyContext, invocation: RawInvocationId, record: InvocationRecord, stop: int
+) -> None:
+    """Let the leader reserve the slots that the invocation's attempt has at a node and a worker."""
+    if identities := _slot_reservations(context, invocation, record, stop):
+        groups = _groups(identities if context.has(Feature.OWN_CALLS) else ())
+        context.effects.append(ReserveSlot(invocation, groups))
 
 
 def defer_key(context: ApplyContext, holder: RawInvocationId, owner: StateOwner) -> None:
