@@ -20,6 +20,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
 from itertools import islice
+from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
@@ -43,6 +44,11 @@ _GROUP_NUMBER: Final = struct.Struct(">I")
 _TIME: Final = struct.Struct(">Q")
 _GROUP_AND_TIME: Final = struct.Struct(">IQ")
 _TIME_MAX: Final = (1 << 64) - 1
+_BOUNDS: Final = {
+    True: (attrgetter("oldest_ms"), attrgetter("newest_ms")),
+    False: (attrgetter("first_change_ms"), attrgetter("last_change_ms")),
+}
+"""The lower and the upper bound of a group's times: of creation (True), or of the last change."""
 
 
 class GroupKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -167,17 +173,12 @@ class SortOrder(NamedTuple):
     by_creation: bool = True
     """If False, invocations are ordered by their last change."""
 
-    def bounds(self, group: InvocationGroup) -> tuple[int, int]:
-        """The lower and the upper bound of the invocations' times."""
-        if self.by_creation:
-            return group.oldest_ms, group.newest_ms
-        return group.first_change_ms, group.last_change_ms
-
-    def nearest(self, group: InvocationGroup) -> int:
-        """The group's latest time if the newest invocations come first, and otherwise its earliest
-        time.
+    @property
+    def nearest(self) -> Callable[[InvocationGroup], int]:
+        """Gives a group's latest time if the newest invocations come first, and otherwise its
+        earliest time.
         """
-        return self.bounds(group)[self.newest_first]
+        return _BOUNDS[self.by_creation][self.newest_first]
 
     def is_beyond(self, at_ms: int, limit_ms: int) -> bool:
         """Whether `at_ms` comes after `limit_ms` in this sort order."""

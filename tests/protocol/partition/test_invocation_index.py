@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from itertools import islice
+from itertools import chain, islice
+from random import Random
 
 import pytest
 
@@ -54,7 +55,7 @@ def test_the_newest_are_found_without_looking_into_all_groups() -> None:
         index.written(change)
     for newest_first in (True, False):
         tables.polls = 0
-        found = in_order(tables, index.groups.values(), SortOrder(newest_first))
+        found = in_order(tables, index.open_groups.values(), SortOrder(newest_first))
         times = [member.at_ms for member in islice(found, 3)]
         last = 2 * GROUPS - 1
         assert times == ([last, last - 1, last - 2] if newest_first else [0, 1, 2])
@@ -75,6 +76,42 @@ def test_only_groups_with_unfinished_invocations_are_open() -> None:
         index.written(change)
     for one in (index, InvocationIndex(tables, Lsn(len(steps)))):
         assert [(key.handler, key.stage) for key in one.open_groups] == [("b", Stage.PAUSED)]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_new_group_takes_the_row_of_an_empty_one(seed: int) -> None:
+    """Goal: groups do not pile up, and 0.15.0 can number further ones. How: five invocations move
+    among a hundred groups, several in one write, with restarts.
+    """
+    rng, tables, records = Random(seed), Tables(), dict[int, InvocationRecord]()
+    index = InvocationIndex(tables, Lsn(0))
+    for lsn in range(1, 200):
+        mutations, now_ms = [], lsn * invocation_index.PERIOD_MS
+        for number in rng.sample(range(5), rng.randrange(1, 6)):
+            target = Target(TargetKind.SERVICE, f"S{rng.randrange(2) + lsn // 4}", "greet")
+            stage = rng.choice([Stage.PAUSED, Stage.COMPLETED])
+            records[number] = InvocationRecord(stage, target, now_ms, now_ms, 1, Retention(1))
+            mutations.append(write_invocation(raw_id(1, number), records[number]))
+        change = index.change(mutations, tables.get, Lsn(lsn))
+        tables.write([*mutations, *change.mutations])
+        index.written(change)
+        if rng.random() < 0.2:
+            index = InvocationIndex(tables, Lsn(lsn))
+        groups = chain(index.open_groups.items(), *(g.items() for g in index.ended_groups.values()))
+        assert {
+            one.invocation: (traits.stage, traits.service)
+            for traits, group in groups
+            for one in in_order(tables, [group], SortOrder(newest_first=True))
+        } == {raw_id(1, n): (one.stage, one.target.service) for n, one in records.items()}
+        assert index.size == len(records)
+        recent = {traits.service for some in index.ended_since(now_ms) for traits in some}
+        ended = [one for one in records.values() if one.stage is Stage.COMPLETED]
+        totals = {traits.service: total.size for traits, total in index.ended_totals.items()}
+        assert totals == Counter(one.target.service for one in ended)
+        assert recent == {one.target.service for one in ended if one.created_at_ms == now_ms}
+        numbers = sorted(group.number for group in invocation_index._read_groups(tables).values())
+        assert numbers == list(range(sum(key.startswith(b"xi\1") for key in tables.rows)))
+    assert len(numbers) <= 10 and len(index.ended_groups) <= 5
 
 
 def test_an_index_of_another_version_is_not_used(monkeypatch) -> None:
@@ -118,7 +155,7 @@ def test_running_invocations_are_read_in_steps(in_memory_max: int, monkeypatch) 
         steps += 1
     assert steps > 1
     sizes, in_memory = Counter(), 0
-    for traits, group in index.groups.items():
+    for traits, group in index.open_groups.items():
         assert len(list(in_order(tables, [group], SortOrder(newest_first=False)))) == group.size
         sizes[traits.stage] += group.size
         in_memory += group.size * traits.is_in_memory

@@ -59,6 +59,10 @@ class TableDataset(ds.Dataset):  # pyright: ignore[reportUntypedBaseClass]
         """As `Restriction.first`, for a limit without an order. It only sizes the first pages."""
         self.is_grouped_by_key = False
         """Whether one completed invocation for each service and key is sufficient."""
+        self.targets: tuple[str, ...] = ()
+        """As `Restriction.targets`."""
+        self.filter: Any = None
+        """The filter of the last scan that DataFusion has planned."""
         self.is_whole = False
         """Whether the last scan returned all rows that pass, and not only the first."""
 
@@ -68,6 +72,7 @@ class TableDataset(ds.Dataset):  # pyright: ignore[reportUntypedBaseClass]
 
     def get_fragments(self, filter: Any = None) -> list[TableDataset]:
         """Return the table itself as its only fragment."""
+        self.filter = filter
         return [self]
 
     @property
@@ -112,7 +117,7 @@ class TableScanner:
         with unless_it_fails():
             proved = restriction_of(self._table, self.dataset_schema, self._expression)
             restriction = replace(proved, columns=self._names)
-        yield from self._batches(restriction)
+        yield from self._batches(replace(restriction, targets=self._dataset.targets))
 
     def _batches(self, restriction: Restriction) -> Iterable[RecordBatch]:
         with unless_it_fails():

@@ -64,6 +64,8 @@ class Restriction:
     """The positions in a journal, as ascending ranges `[start, end)`."""
     texts: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """The further columns of text, with their values."""
+    targets: tuple[str, ...] = ()
+    """Patterns of `like`, of which the target of an invocation matches one."""
 
     @property
     def is_of_one_object(self) -> bool:

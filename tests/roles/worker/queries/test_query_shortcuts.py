@@ -7,6 +7,7 @@ from typing import Any
 
 import datafusion
 import pytest
+from msgspec.structs import replace
 
 from restate_node.protocol.partition.invocations.stages import Stage
 from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, write_invocation
@@ -135,6 +136,52 @@ async def test_queries_at_the_edge_of_a_shortcut(sql: str) -> None:
     leaders, sql = Leaders(0, indexed=3, writes=40, keys=300), sql.replace("T", "sys_invocation")
     plain = await plain_context(leaders)
     assert await answer_of(engine_of(leaders), sql) == plain.sql(sql).to_pylist()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("condition", "is_exact"),
+    [
+        ("target like 'Counter/%'", True),
+        ("target like 'C_unter/%' and id <> ''", True),
+        ("target like '%/mine/%'", True),
+        ("target like 'G%/leave'", True),
+        ("target like '%/leave'", False),
+        ("target like 'Greeter/le_ve' or target = 'Counter/mine/add'", True),
+        ("target = 'Greeter/greet'", True),
+        ("target like '[CG]%' or target like '*'", True),
+        ("target = 'Greeter/%'", False),
+        ("target like 'Counter/%' or status = 'paused'", False),
+        ("target not like 'Counter/%'", False),
+        ("not (target like 'Counter/%' and status = 'paused')", False),
+        ("target ilike 'counter/%'", False),
+        (r"target like '\\%' or target like 'Counter\/%'", False),
+        ("lower(target) like 'counter/%'", False),
+        ("target like 'C%' and status in (select status from T where target like 'G%')", False),
+    ],
+)
+@pytest.mark.parametrize("others", [0, 1000], ids=["by key", "by the index"])
+async def test_leaders_select_targets(condition: str, is_exact: bool, others: int) -> None:
+    """Goal: the same answer, for no more rows than it has. How: patterns, rare and frequent."""
+    leaders = Leaders(0, indexed=3, writes=40, keys=300)
+    record = InvocationRecord(Stage.PAUSED, replace(TARGETS[0], service="Z"), 1, 1, 1, Retention())
+    for uuid, tables in enumerate(leaders.tables):
+        tables.commit([write_invocation(raw_id(300 + n, uuid), record) for n in range(others)], 41)
+    sql = f"select id from T where {condition} order by id".replace("T", "sys_invocation")
+    wanted = (await plain_context(leaders)).sql(sql).to_pylist()
+    leaders.sent_rows = leaders.by_key = 0
+    assert await answer_of(engine_of(leaders), sql) == wanted
+    if is_exact:
+        assert leaders.sent_rows == len(wanted)
+        assert not (others and leaders.by_key)
+
+
+async def test_leaders_count_only_what_passes_the_filter() -> None:
+    """Goal: a count costs nothing for other groups. How: count the rows of the leaders."""
+    leaders = Leaders(0, indexed=3, writes=40, keys=300)
+    condition = "status = 'paused' and target_service_name = 'Counter'"
+    sql = f"select count(*) as n from sys_invocation where {condition}"
+    assert (await rows_of(engine_of(leaders), sql))[0]["n"] > leaders.sent_rows == 3
 
 
 @pytest.mark.parametrize(

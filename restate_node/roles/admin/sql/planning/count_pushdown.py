@@ -15,7 +15,8 @@ if anything here raises.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import datafusion
@@ -31,6 +32,7 @@ from restate_node.roles.admin.sql.planning.plans import (
     origin_of,
     scanned_tables,
 )
+from restate_node.roles.admin.sql.planning.pushdown import restriction_of
 from restate_node.roles.admin.sql.sources import Restriction
 from restate_node.types.introspection import (
     COUNTED_COLUMNS,
@@ -61,17 +63,26 @@ class _RequiredColumns(NamedTuple):
     reading: Reading
 
 
-def counted_frame(plan: Any, new_context: Callable[[], Any], read: ReadTable) -> Any | None:
+def counted_frame(
+    frame: Any,
+    datasets: Mapping[str, TableDataset],
+    new_context: Callable[[], Any],
+    read: ReadTable,
+) -> Any | None:
     """Rebuild the query so that it runs over counted groups of rows instead of single rows.
 
     The result is not optimised yet. None if the query needs more than the counts. `new_context`
     returns a context without tables. Raises OnlyByKey if the counts are unavailable.
     """
-    need = _need(plan)
+    need = _need(plan := frame.logical_plan())
     if need is None:
         return None
     table, columns, reading = need
-    restriction = Restriction(columns=columns, reading=reading)
+    restriction, dataset = Restriction(), datasets[table.name]
+    if "Filter" in plan.display_indent():
+        frame.execution_plan()  # It tells the scan its filter, and reads nothing.
+        restriction = restriction_of(table, dataset.schema, dataset.filter)
+    restriction = replace(restriction, columns=columns, reading=reading)
     rows = [row for rows in read(table, restriction) for row in rows]
     numbers = pa.array([row[-1] for row in rows], pa.int64())
     batch = batch_of(table, rows, columns).append_column(NUMBER, numbers)

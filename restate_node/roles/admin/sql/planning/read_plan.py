@@ -76,6 +76,7 @@ def _located(
             ended_from_ms=restriction.ended.first_ms,
             scope=scope,
             key_prefix=restriction.key_prefix,
+            targets=restriction.targets,
         )
         for partition in _holders(restriction, partitions)
     ]
@@ -107,7 +108,7 @@ def _reading(table: SqlTable, restriction: Restriction) -> Reading:
     is_live = restriction.statuses is not None and "completed" not in restriction.statuses
     is_timed = restriction.created != Times() or restriction.ended.first_ms is not None
     is_grouped = restriction.services is not None or restriction.handlers is not None
-    is_grouped = is_grouped or restriction.deployments is not None
+    is_grouped = is_grouped or restriction.deployments is not None or restriction.targets
     is_rare = is_live or is_timed or is_grouped or restriction.has_failed
     return Reading.SELECTED if is_rare else Reading.BY_KEY
 
