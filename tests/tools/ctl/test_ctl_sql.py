@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import grpc
+import msgspec
 import pyarrow as pa
 import pytest
 
@@ -149,15 +150,55 @@ def test_too_much_state_names_the_export(
 ) -> None:
     """Goal: the refusal leads to all rows. How: the admin API answers above the limit."""
 
+    monkeypatch.setattr(node_client, "COLLECTED_BYTES_MAX", 100)
+    with with_state(b" " * 200, 200) as fake:
+        assert ask(fake, "select * from state") == 1
+    assert "ask for less, or export it with --jsonl" in capsys.readouterr().err
+
+
+def with_state(answer: bytes, size: int, status: int = 200, *, is_cut: bool = False) -> FakeNode:
+    """A node whose admin API answers in pieces of this size."""
+
     def refuse(_: Any) -> list[Any]:
         raise Refusal(grpc.StatusCode.INTERNAL, "table 'restate.public.state' not found")
 
-    monkeypatch.setattr(node_client, "COLLECTED_BYTES_MAX", 100)
+    def relay(_: Any) -> Iterator[AdminApiResponse]:
+        for at in range(0, len(answer), size):
+            yield AdminApiResponse(status=status, piece=answer[at : at + size])
+        if is_cut:
+            raise Refusal(grpc.StatusCode.UNAVAILABLE, "the request was cut off")
+
     fake = node(refuse)
-    fake.on_stream(OperatorSvc.CallAdminApi, lambda _: [AdminApiResponse(piece=b" " * 200)])
-    with fake:
-        assert ask(fake, "select * from state") == 1
-    assert "ask for less, or export it with curl" in capsys.readouterr().err
+    fake.on_stream(OperatorSvc.CallAdminApi, relay)
+    return fake
+
+
+STATE = [{"key": 'ü},{"', "list": [{"a": 1}, {}]}, {}, {"n": 2**64 - 1}] * 5
+
+
+@pytest.mark.parametrize(("rows", "size"), [([], 3), (STATE, 1), (STATE, 7), (STATE, 10_000)])
+def test_an_export_has_any_size(rows: list[Any], size: int, monkeypatch, capsys) -> None:
+    """Goal: `--jsonl` holds no whole answer. How: pieces that end anywhere, and a low limit."""
+    monkeypatch.setattr(node_client, "COLLECTED_BYTES_MAX", 100)
+    with with_state(msgspec.json.encode({"rows": rows}), size) as fake:
+        assert ask(fake, "select * from state", "--jsonl") == 0
+    assert list(map(json.loads, capsys.readouterr().out.splitlines())) == rows
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_a_cut_export_does_not_look_complete(is_cut: bool, capsys) -> None:
+    """Goal: neither to a script nor to a reader. How: the answer ends behind a row."""
+    with with_state(b'{"rows":[{"n":1}', 100, is_cut=is_cut) as fake:
+        assert ask(fake, "select * from state", "--jsonl") == 1
+        assert fake.calls["CallAdminApi"] == 1
+    assert capsys.readouterr().out == '{"n": 1}\nthe answer is incomplete\n'
+
+
+def test_a_refused_export_prints_no_row(capsys) -> None:
+    """Goal: the reason, as without `--jsonl`. How: the admin API answers with an error."""
+    with with_state(b'{"message":"Datafusion error: no column"}', 5, 500) as fake:
+        assert ask(fake, "select nothing from state", "--jsonl") == 1
+    assert capsys.readouterr() == ("", "Error: the query has failed: no column\n")
 
 
 def test_noise_is_no_answer() -> None:

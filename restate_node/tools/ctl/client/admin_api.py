@@ -69,6 +69,11 @@ async def call_admin_api(
         OperatorSvc.CallAdminApi, request, Role.ADMIN, timeout_ms, is_final
     )
     status, answer = pieces[0].status if pieces else 0, b"".join(one.piece for one in pieces)
+    return decoded(route, status, answer, shape)
+
+
+def decoded(route: str, status: int, answer: bytes, shape: type[Document]) -> Document:
+    """The document of a successful answer. Raises Refused and CtlError."""
     try:
         if status in range(200, 300):
             return msgspec.json.decode(answer or b"null", type=shape)

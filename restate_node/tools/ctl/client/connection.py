@@ -293,17 +293,21 @@ class ClusterClient:
         request: Request,
         role: Role,
         on_response: Callable[[Response], None],
+        timeout_ms: int | None = None,
+        has_begun: Callable[[], bool] = lambda: False,
     ) -> None:
         """Stream the responses from the nodes with this role in turn, until one stream completes.
 
-        NOT_FOUND is final: no other node is asked then.
+        No other node is asked after NOT_FOUND, or once the caller `has_begun` to use a stream.
         """
         node_clients = await self._candidates(role)
         async with self._under_way:
             await first_success(
                 node_clients,
-                lambda node_client: node_client.follow(method, request, on_response),
-                lambda failure: _is_final(method, failure) or failure.status == "NOT_FOUND",
+                lambda node_client: node_client.follow(method, request, on_response, timeout_ms),
+                lambda failure: (
+                    _is_final(method, failure) or failure.status == "NOT_FOUND" or has_begun()
+                ),
             )
 
     async def collect_from_any(

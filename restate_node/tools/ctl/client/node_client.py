@@ -156,9 +156,10 @@ class NodeClient:
         method: StreamMethod[Request, Response],
         request: Request,
         on_response: Callable[[Response], None],
+        timeout_ms: int | None = None,
     ) -> None:
         """Read a stream to its end. The timeout applies to each response. Raises CallFailed."""
-        limit_ms = self._timeouts.request_ms
+        limit_ms = timeout_ms or self._timeouts.request_ms
         try:
             async with self._calling(method, request, None) as stream:
                 while True:

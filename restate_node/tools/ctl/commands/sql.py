@@ -12,11 +12,14 @@ from typing import Annotated, Final
 import typer
 
 from restate_node.installation import Extra
+from restate_node.tools.ctl.client.admin_api import Refused
+from restate_node.tools.ctl.client.failures import CallsFailed
+from restate_node.tools.ctl.client.row_stream import follow_rows
 from restate_node.tools.ctl.command import Session, command, single
 from restate_node.tools.ctl.commands.invocations import selection
 from restate_node.tools.ctl.commands.invocations.selection import Row
 from restate_node.tools.ctl.errors import AnswerTooLarge, CtlError
-from restate_node.tools.ctl.output.render import Block, Report
+from restate_node.tools.ctl.output.render import PRINTED, Block, Report
 from restate_node.types.introspection import USER_TABLES
 from restate_node.types.nodes import Role
 from restate_node.wire.pb.cluster_ctrl_pb2 import QueryRequest
@@ -25,7 +28,9 @@ from restate_node.wire.pb.methods import ClusterCtrlSvc
 app = single()
 _MISSING_TABLE: Final = re.compile(r"table 'restate\.public\.([^']*)' not found")
 _SHOW_TABLES: Final = re.compile(r"\s*show\s+tables[\s;]*", re.IGNORECASE)
-_EXPORT: Final = "export it with curl, as `restatectl docs operations` says under Exports"
+_as_line = json.JSONEncoder(ensure_ascii=False).encode
+_EXPORT: Final = "export it with --jsonl"
+_CUT: Final = "the answer is incomplete"
 
 
 @command(app, "sql")
@@ -69,6 +74,9 @@ async def sql(
             raise
         if all(known.name != missing[1] for known in USER_TABLES):
             raise CtlError(f"{missing[0]}: `restatectl sql --help` lists the tables") from None
+        if jsonl and not session.settings.json:
+            await _export(session, query)
+            return PRINTED
         answer = ResultSet.of(await _of_admin_api(session, query))
     else:
         answer = read_answer(response.encoded for response in responses)
@@ -86,8 +94,29 @@ async def sql(
         f"{len(objects)} row{'' if len(objects) == 1 else 's'}",
     )
     if jsonl:
-        blocks = tuple(json.dumps(row, ensure_ascii=False) for row in objects)
+        blocks = tuple(map(_as_line, objects))
     return Report(objects, blocks, warnings)
+
+
+async def _export(session: Session, query: str) -> None:
+    """Print each row as it arrives. Raises CtlError."""
+    printed = 0
+
+    def show(rows: list[Row]) -> None:
+        nonlocal printed
+        session.show(*map(_as_line, rows))
+        printed += len(rows)
+
+    is_whole = False
+    try:
+        await follow_rows(session.cluster, query, session.settings.long_request_timeout_ms, show)
+        is_whole = True
+    except (CallsFailed, Refused) as error:
+        reason = str(error).removeprefix("Datafusion error: ")
+        raise _explained(CtlError(f"the query has failed: {reason}")) from None
+    finally:
+        if printed and not is_whole:
+            session.show(_CUT)  # It is no JSON, so a reader fails even without the exit code.
 
 
 async def _of_admin_api(session: Session, query: str) -> list[Row]:
@@ -96,7 +125,11 @@ async def _of_admin_api(session: Session, query: str) -> list[Row]:
     except CtlError as error:
         if isinstance(error.__context__, AnswerTooLarge):
             raise CtlError(f"{error}, or {_EXPORT}") from None
-        if (missing := _MISSING_TABLE.search(str(error))) is None:
-            raise
-        advice = "a query reads either the cluster's tables or those of the admin API"
-        raise CtlError(f"{missing[0]}: {advice}") from None
+        raise _explained(error) from None
+
+
+def _explained(error: CtlError) -> CtlError:
+    if (missing := _MISSING_TABLE.search(str(error))) is None:
+        return error
+    advice = "a query reads either the cluster's tables or those of the admin API"
+    return CtlError(f"{missing[0]}: {advice}")
