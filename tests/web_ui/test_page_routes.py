@@ -91,12 +91,12 @@ def test_options(tmp_path: Path) -> None:
 
 
 def test_the_page_is_small_and_packaged() -> None:
-    """Goal: each file is package data, and all of them stay below 260 kB."""
+    """Goal: each file is package data, and all of them stay below 270 kB."""
     data = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
     patterns = data["package-data"]["restate_node.roles.admin.ui"]
     files = {path for path in STATIC.rglob("*") if path.is_file()}
     assert files == {path for pattern in patterns for path in STATIC.parent.glob(pattern)}
-    assert sum(path.stat().st_size for path in files) < 260_000
+    assert sum(path.stat().st_size for path in files) < 270_000
 
 
 def luminance(colour: list[float]) -> float:
@@ -149,6 +149,8 @@ def test_summaries_show_their_bounds() -> None:
     groups = activity.failure_groups([{"message": text} for text in "abb"])
     assert groups[0] == {"message": "b", "search": "b", "count": 2, "at_least": False}
     assert activity.failure_groups([{}] * activity.FAILURES_MAX)[0]["at_least"]
+    killed = [{"is_stopped": True, "count": activity.COMPLETIONS_MAX}]
+    assert activity.endings(killed) == {"failed": 0, "stopped": 1000, "at_least": True}
 
 
 def test_failures_are_grouped_by_their_headlines() -> None:

@@ -7,12 +7,12 @@ import { confirmBatches } from "./plan_dialog.js";
 import { may } from "./session.js";
 import { button, facts, snippet } from "./widgets.js";
 
-/** `list` is what the user sees: {rows, selection, condition, filterWords}. */
+/** `list` is {kinds, selection, condition, filterWords}. `kinds` has a row of each that may match. */
 export const bulkButtons = (list, isOutdated) =>
   ACTIONS.map(
     (action) =>
       may("operate") &&
-      list.rows.some((row) => appliesTo(action, row)) &&
+      list.kinds.some((row) => appliesTo(action, row)) &&
       button(`${action.verb}…`, () => confirmBulk(action, list), {
         class: "small",
         disabled: isOutdated,

@@ -35,7 +35,7 @@ export const retrying = () => new Sql(`(${session.cluster.retrying_sql})`);
 
 export const shownStatus = ({ status, is_retrying }) => (is_retrying ? "backing-off" : status);
 
-/** The counts of all invocations, or of a service or a handler, as the overview has them. */
+/** Returns {counts, endings} of all invocations, or of a service or a handler: see `activity.py`. */
 export const readCounts = (selection) => inTurn(() => request("POST", "ui/api/counts", selection));
 
 const stateOf = (row) =>

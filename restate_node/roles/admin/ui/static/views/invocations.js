@@ -47,6 +47,7 @@ export const GROUPS = {
 };
 /** Only the web UI has these groups. The node knows all other values. */
 const OWN_GROUPS = ["running", "waiting"];
+const ENDINGS = ["failed", "stopped", "succeeded"];
 const TONES = { retrying: "warn", paused: "bad" };
 const RANGES = [
   ["", "At any time"],
@@ -141,7 +142,7 @@ export function invocationsView({ rows, ...form }) {
       condition,
       selection: forBatch(selection, condition),
       filterWords: wordsOf(asked.filter),
-      counts: await countsOf(asked.filter),
+      ...(await survey(asked, rows)),
     };
   }
 
@@ -159,13 +160,13 @@ export function invocationsView({ rows, ...form }) {
 
   function statusChoice() {
     function chip(status) {
-      const amount = amountOf(shown?.counts ?? [], status);
+      const amount = shown?.totals && amountOf(shown.totals, status);
       const label = { "": "all", stopped: "killed or cancelled" }[status] ?? status;
       const choose = () => {
         form.status = status;
         apply();
       };
-      return button([capitalized(label), amount > 0 && h("b", number(amount))], choose, {
+      return button([capitalized(label), amount && h("b", amount)], choose, {
         class: `chip ${(amount && TONES[status]) || ""}`,
         "aria-pressed": String(status === (form.status ?? "")),
       });
@@ -257,15 +258,34 @@ export function invocationsView({ rows, ...form }) {
   return { title: "Invocations", load, render };
 }
 
-/** The index counts by service and handler. With another filter, a count would read every row. */
-const countsOf = ({ status, service, handler, ...others }) =>
-  Object.keys(others).length ? [] : readCounts({ service, handler });
+/**
+ * The `totals` of the statuses, and the `kinds` of invocations that may match, also behind the rows.
+ * The index counts only by service and handler. With another filter, it has no totals, and may
+ * know more kinds than match.
+ */
+async function survey({ filter: { status, service, handler, ...others }, limit }, rows) {
+  const isIndexed = !Object.keys(others).length;
+  const mayHideKinds = rows.length >= limit && !ENDINGS.includes(status);
+  const totals = (isIndexed || mayHideKinds) && (await readCounts({ service, handler }));
+  return {
+    totals: isIndexed && totals,
+    kinds: mayHideKinds ? [...rows, ...inGroup(totals.counts, status)] : rows,
+  };
+}
 
-/** The index does not count the kinds of endings. */
-function amountOf(counts, group) {
-  if (["failed", "stopped", "succeeded"].includes(group)) return 0;
-  const rows = counts.filter(({ status }) => !group || GROUPS[group]?.includes(status));
-  return sum(rows.map((row) => row.count));
+const inGroup = (counts, group) =>
+  counts.filter(({ status }) => !group || GROUPS[group]?.includes(status));
+
+/** The number on the chip of a status, if it has invocations. */
+function amountOf({ counts, endings }, group) {
+  const isDivided = group === "failed" || group === "stopped";
+  if (isDivided && endings.at_least) return `${number(endings[group])}+`;
+  const rows =
+    group === "succeeded"
+      ? counts.filter((row) => row.completion_result === "success")
+      : inGroup(counts, group);
+  const amount = isDivided ? endings[group] : sum(rows.map((row) => row.count));
+  return amount > 0 && number(amount);
 }
 
 const elapsed = (row) => (Date.parse(row.completed_at) || now()) - Date.parse(row.created_at);

@@ -42,7 +42,7 @@ export function servicesView() {
   async function load() {
     workers = session.deployments.some(hasWorkers) ? await request("GET", "workers") : null;
     uses = await readUses();
-    counts = await readCounts({});
+    ({ counts } = await readCounts({}));
   }
 
   function listed(title, rows, columns, textOf) {
