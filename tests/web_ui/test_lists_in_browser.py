@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import restate
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, Route, expect
 
 from tests.process.node_processes import NodeProcess, http
 from tests.process.sdk_services import serve_here, serving
@@ -196,3 +198,27 @@ def test_a_view_that_cannot_load(page: Page, node: NodeProcess) -> None:
     auth(page, node, "flow")
     expect(page.get_by_role("alert")).to_contain_text("no majority")
     expect(page.get_by_text("Loading…")).to_be_hidden()
+
+
+def test_the_overview_shows_no_old_figures_as_new(page: Page, node: NodeProcess) -> None:
+    """Goal: after another view, a failed load, or a pause such as that of a hidden tab."""
+    call(node, "Greeter/greet", "Ada")
+    running, age = page.locator(".tile strong").first, page.get_by_text(re.compile("you see is"))
+    auth(page, node, "")
+    expect(running).not_to_have_text("–")
+    page.route("**/api/activity", lambda route: route.fulfill(status=503, json={"message": "no"}))
+    expect(age).to_be_visible()
+    page.unroute_all()
+    expect(age).to_be_hidden()
+
+    held: list[Route] = []
+    with page.expect_request("**/api/activity"):
+        page.route("**/api/activity", lambda route: held.append(route))
+    page.clock.set_system_time(time.time() + 600)
+    expect(age).to_contain_text("10 min old")
+    auth(page, node, "cluster")
+    see(page, "Roles, disks and links")
+    auth(page, node, "")
+    expect(running).to_have_text("–")
+    page.unroute_all()
+    expect(running).not_to_have_text("–")

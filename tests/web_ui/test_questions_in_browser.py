@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 import restate
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, Route, expect
 
 from tests.process.node_processes import NodeProcess, eventually, http
 from tests.process.sdk_services import serve_here
@@ -270,10 +270,20 @@ def test_a_succeeded_workflow_gets_another_key(page: Page, node: NodeProcess) ->
 
 @pytest.mark.slow
 def test_a_refusal_is_checked_again(page: Page, node: NodeProcess) -> None:
-    """Goal: without closing the dialog. How: the first plan gets no answer."""
+    """Goal: without closing the dialog. How: a plan without an answer, then one that refuses."""
+
+    def refuse(route: Route) -> None:
+        refusals = [{"id": str(n), "error": f"leader {n} is busy: try again"} for n in range(11)]
+        route.fulfill(json=route.fetch().json() | {"subjects": [], "refusals": refusals})
+
     auth(page, node, f"invocations/{failed(node, 'calls', 'again')}")
     page.route("**/batches/plan", lambda route: route.abort(), times=1)
     press(page, "Retry…")
+    see(page, "The node did not answer")
+    page.route("**/batches/plan", refuse, times=1)
+    press(page, "Check again")
+    press(page, "Show more")
+    see(page, "leader 10 is busy: try again")
     press(page, "Check again")
     see(page, "To run again: 1 failed call")
 

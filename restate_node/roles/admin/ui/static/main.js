@@ -13,6 +13,7 @@ import { closeDialog, dialog, hasDialogDraft } from "./dialog.js";
 import { h, mount, redraw } from "./dom.js";
 import { guardDrafts, mayLeave } from "./drafts.js";
 import { moveToPeer, silenceNotice, takeFormerNode } from "./failover.js";
+import { duration } from "./format.js";
 import { onKey, showKeys } from "./keys.js";
 import {
   deleteCookies,
@@ -43,7 +44,18 @@ import { serviceView } from "./views/service.js";
 import { servicesView } from "./views/services.js";
 import { sqlView } from "./views/sql.js";
 import { stateView } from "./views/state.js";
-import { badge, button, empty, failure, link, loading, tag, toast, toasts } from "./widgets.js";
+import {
+  badge,
+  button,
+  empty,
+  failure,
+  link,
+  loading,
+  notice,
+  tag,
+  toast,
+  toasts,
+} from "./widgets.js";
 
 const SECTIONS = [
   { path: "", label: "Overview", list: overview },
@@ -173,6 +185,11 @@ function topBar() {
 
 const isLockedOut = () => nodePoller.error instanceof NotAllowed;
 
+function ageNotice() {
+  const ageMs = Math.max(nodePoller.outdatedMs, viewPoller?.outdatedMs ?? 0);
+  return ageMs > 0 && notice("warn", `What you see is ${duration(ageMs)} old.`);
+}
+
 function page() {
   if (isLockedOut()) return [h("main", loginCard(nodePoller.error))];
   if (hasUserChanged()) return [];
@@ -183,7 +200,7 @@ function page() {
       "main.stack",
       { tabindex: -1 },
       logoutNotice(),
-      isSilent ? silenceNotice() : failure(nodePoller.error ?? viewPoller?.error),
+      isSilent ? silenceNotice() : [failure(nodePoller.error ?? viewPoller?.error), ageNotice()],
       [h(".stack", { key: visits }, view ? view.render() : loading())],
     ),
     [dialog()],

@@ -9,7 +9,7 @@ import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { count, number, shortId } from "./format.js";
 import { retrying } from "./status.js";
-import { button, checkbox, input, link, muted, notice, snippet, toast } from "./widgets.js";
+import { button, checkbox, input, link, muted, notice, shortList, snippet, toast } from "./widgets.js";
 
 const PLAN_TIMEOUT_MS = 600_000; // The node asks a leader about each restart and retry.
 const PART_SUBJECTS = 100;
@@ -52,6 +52,7 @@ export function confirmBatches(batch, ...later) {
     deployment: form.moves ? "latest" : undefined,
   });
   const tally = { sent: 0, done: 0, changed: 0, refusals: [], restarts: [], isRepeated: false };
+  const listed = shortList(REFUSALS_MAX);
   let plan, planned;
 
   async function preview() {
@@ -91,6 +92,7 @@ export function confirmBatches(batch, ...later) {
     confirmBatches(...batchesOf(choice), ...(hasMore ? [batch] : []), ...later);
   }
 
+  const checkAgain = () => confirmBatches(batch, ...later);
   const isChanged = () => !tally.sent && planned !== JSON.stringify(optionsOf());
   const leadsOn = () => later.length > 0 && !plan.refusals.length && !plan.questions.length;
   const summary = () =>
@@ -108,7 +110,7 @@ export function confirmBatches(batch, ...later) {
       (plan.subjects.length > 0 || !plan.questions.length) &&
         planText(action, body.selection, plan),
       !tally.sent && plan.questions.map((question) => questionBlock(question, choose)),
-      refusalsText([...plan.refusals, ...tally.refusals], () => confirmBatches(batch, ...later)),
+      refusalsText([...plan.refusals, ...tally.refusals], listed, checkAgain),
       plan.has_workflows && !tally.sent && keyChoice(form),
       action.path === "resume" && checkbox("Move them to the newest deployment", form, "moves"),
       form.moves && moveNotice(),
@@ -124,7 +126,7 @@ export function confirmBatches(batch, ...later) {
       if (tally.refusals.length) throw new Error(`${number(tally.refusals.length)} refused.`);
       if (isOne && tally.restarts.length && !later.length) go(toInvocation(tally.restarts[0]));
       toast(isOne && tally.done ? action.done : summary());
-      if (shown.open && plan.questions.length) confirmBatches(batch, ...later);
+      if (shown.open && plan.questions.length) checkAgain();
       else if (shown.open && leadsOn()) confirmBatches(...later);
     },
   });
@@ -159,9 +161,9 @@ const questionBlock = ({ ids, text, choices }, choose) =>
     ),
   );
 
-const refusalsText = (refusals, checkAgain) =>
+const refusalsText = (refusals, listed, checkAgain) =>
   refusals.length > 0 && [
-    refusals.slice(0, REFUSALS_MAX).map(({ error }) => notice("warn", withLinks(error))),
+    listed(refusals, (some) => some.map(({ error }) => notice("warn", withLinks(error)))),
     h(
       ".actions",
       muted(`${number(refusals.length)} refused.`),

@@ -7,6 +7,7 @@ const FIRST_PAUSE_MS = 250;
 const PAUSE_MS = 2000;
 const PAUSE_MS_MAX = 30_000;
 const IDLE_FACTOR = 4;
+const OLD_AFTER_MS = 2 * PAUSE_MS_MAX;
 const pollers = new Set();
 
 export class Poller {
@@ -14,6 +15,7 @@ export class Poller {
   error = null;
   #load;
   #timer;
+  #loadedAt = null;
   #costMs = 0;
   #pauseMs = FIRST_PAUSE_MS;
   #isLoading = false;
@@ -23,6 +25,12 @@ export class Poller {
     this.#load = load;
     pollers.add(this);
     this.#poll();
+  }
+
+  /** The age of what is loaded, if the last load has failed or is long ago. Otherwise 0. */
+  get outdatedMs() {
+    const ageMs = Date.now() - (this.#loadedAt ?? Date.now());
+    return this.error || ageMs > OLD_AFTER_MS ? ageMs : 0;
   }
 
   refresh() {
@@ -42,7 +50,7 @@ export class Poller {
     const began = performance.now();
     try {
       await this.#load();
-      this.error = null;
+      [this.error, this.#loadedAt] = [null, Date.now()];
     } catch (error) {
       [this.error, this.#pauseMs] = [error, PAUSE_MS];
     }

@@ -1,10 +1,11 @@
 // The parts that views are made of. A tone is one of good, bad, warn, busy and quiet.
 
 import { h, redraw } from "./dom.js";
-import { duration } from "./format.js";
+import { duration, number } from "./format.js";
 import { now } from "./session.js";
 
 const TOAST_MS = 8000;
+const MORE_ITEMS_MAX = 100;
 const MARKS = { good: "✓", bad: "✕", warn: "▲", busy: "●", quiet: "○" };
 
 /** A state has a shape and a word, not only a colour. */
@@ -50,6 +51,20 @@ export function table(rows, columns, keyOf = () => null) {
       rows.map((row) => h("tr", { key: keyOf(row) }, cells(row))),
     ),
   );
+}
+
+/** Returns a function that draws the first items of a list, and a button for more. */
+export function shortList(itemsMax) {
+  const showMore = () => (itemsMax += MORE_ITEMS_MAX);
+  return (items, draw) => [
+    draw(items.slice(0, itemsMax)),
+    items.length > itemsMax &&
+      h(
+        "footer.actions",
+        muted(`${number(itemsMax)} of ${number(items.length)}`),
+        button("Show more", showMore, { class: "small" }),
+      ),
+  ];
 }
 
 const LOCAL_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });

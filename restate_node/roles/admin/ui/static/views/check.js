@@ -16,6 +16,7 @@ import {
   link,
   muted,
   notice,
+  shortList,
   submit,
   table,
   task,
@@ -98,7 +99,13 @@ export function moveView({ from }) {
   return { title: "Move open invocations", render };
 }
 
-const emptyReport = () => ({ fit: 0, misfits: new Map(), skipped: new Map(), isComplete: false });
+const emptyReport = () => ({
+  fit: 0,
+  misfits: new Map(),
+  skipped: new Map(),
+  isComplete: false,
+  listed: shortList(GROUPS_MAX),
+});
 
 /** Asks for one page after the other, while the user stays. */
 async function fill(report, path, body) {
@@ -128,7 +135,7 @@ function add(report, { fit, misfits, skipped, next }) {
   }
 }
 
-function result({ fit, misfits, skipped, isComplete }, verb, done, doing) {
+function result({ fit, misfits, skipped, isComplete, listed }, verb, done, doing) {
   const groups = [...misfits.values()].sort((one, other) => other.count - one.count);
   const others = sum(groups.map((group) => group.count));
   const unproven = sum(groups.filter(isUnproven).map((group) => group.count));
@@ -148,8 +155,8 @@ function result({ fit, misfits, skipped, isComplete }, verb, done, doing) {
     others > 0 &&
       card(
         unproven ? "What does not fit, or is not proven" : "What does not fit",
-        groups.length > GROUPS_MAX && `${GROUPS_MAX} of ${groups.length} groups`,
-        table(groups.slice(0, GROUPS_MAX), COLUMNS, ({ key }) => key),
+        null,
+        listed(groups, (some) => table(some, COLUMNS, ({ key }) => key)),
       ),
   ];
 }

@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { count, duration, firstLine, number, sum } from "../format.js";
 import { deploymentOf, now, serviceNamed, session } from "../session.js";
 import { statusBadge } from "../status.js";
-import { card, heading, link, moment, muted, notice, table, toast } from "../widgets.js";
+import { card, heading, link, moment, muted, notice, shortList, table, toast } from "../widgets.js";
 import { nodesCard, problemNotices } from "./cluster.js";
 import { firstSteps } from "./first_steps.js";
 import { GROUPS } from "./invocations.js";
@@ -14,22 +14,20 @@ import { GROUPS } from "./invocations.js";
 const FAILURES_MAX = 8;
 const SERVICES_MAX = 50;
 
-// Kept between visits, so that the view is complete at once.
-let activity = null;
-
 export function overview() {
   const announced = new Set();
-  let isFirst = true;
+  const listed = shortList(FAILURES_MAX);
+  let activity = null;
 
   async function load() {
     if (!session.services.length) return;
+    const isFirst = !activity;
     activity = await inTurn(() => request("POST", "ui/api/activity"));
     for (const { service, handler, message } of activity.failures) {
       const target = `${service}/${handler}`;
       if (!isFirst && message && !announced.has(target)) toast(`${target} fails: ${message}`);
       announced.add(target);
     }
-    isFirst = false;
   }
 
   function render() {
@@ -43,7 +41,9 @@ export function overview() {
     return [
       heading("Overview", sizes.join(" · ")),
       problemNotices(link(to("cluster"), "Show all")),
-      isNew ? firstSteps() : [tiles(), activity && failures(), servicesCard()],
+      isNew
+        ? firstSteps()
+        : [tiles(activity), activity && failures(activity, listed), servicesCard(activity)],
       nodesCard(link(to("cluster"), "Partitions and logs")),
     ];
   }
@@ -51,17 +51,17 @@ export function overview() {
   return { title: "Overview", load, render };
 }
 
-function counted(group, service) {
+function counted(activity, group, service) {
   const matches = (row) =>
     GROUPS[group].includes(row.status) && (!service || row.service === service);
   return sum((activity?.counts ?? []).filter(matches).map((row) => row.count));
 }
 
-const period = () => (activity ? `last ${duration(activity.traffic.window_ms)}` : "last minutes");
-const perMinute = ({ completed }) => number((sum(completed) * 60_000) / activity.traffic.window_ms);
+const period = (activity) => `last ${activity ? duration(activity.traffic.window_ms) : "minutes"}`;
+const perMinute = ({ completed }, { window_ms }) => number((sum(completed) * 60_000) / window_ms);
 const latency = (ms) => (ms == null ? "–" : duration(ms));
 
-function tiles() {
+function tiles(activity) {
   const all = activity?.traffic.all;
   const tile = (status, title, value, note, tone) =>
     h(
@@ -72,52 +72,47 @@ function tiles() {
       h("small", note),
     );
   const group = (name, title, note, tone) =>
-    tile(name, title, number(counted(name)), note, counted(name) && tone);
+    tile(name, title, number(counted(activity, name)), note, counted(activity, name) && tone);
   return h(
     ".tiles",
     group("running", "Running", "in a handler now"),
     group("waiting", "Waiting", `for ${activity?.throttle ?? "a turn, key, call or time"}`),
     group("retrying", "Retrying", "after a failure", "warn"),
     group("paused", "Paused", "until you resume", "bad"),
-    tile("completed", "Completed / min", all && perMinute(all), period()),
+    tile("completed", "Completed / min", all && perMinute(all, activity.traffic), period(activity)),
     tile("completed", "Median latency", latency(all?.p50_ms), `p99 ${latency(all?.p99_ms)}`),
   );
 }
 
-function failures() {
+function failures(activity, listed) {
   const { failures, traffic } = activity;
   const { completed, failed, stopped } = traffic.all;
   const apart =
     stopped > 0 &&
     link(to("invocations", { status: "stopped" }), `${number(stopped)} killed or cancelled`);
   const succeeded = count(sum(completed) - sum(failed) - stopped, "invocation");
-  if (!failures.length)
-    return notice("good", `Nothing fails. ${succeeded} succeeded in the ${period()}. `, apart);
+  const allWell = `Nothing fails. ${succeeded} succeeded in the ${period(activity)}. `;
+  if (!failures.length) return notice("good", allWell, apart);
   return card(
     "Needs attention",
-    failures.length > FAILURES_MAX && `The worst ${FAILURES_MAX} of ${failures.length} kinds`,
-    table(failures.slice(0, FAILURES_MAX), [
-      [
-        "Failure",
-        (group) => [
-          link(addressOf(group), `${group.service}/${group.handler}`),
-          h("code.line", firstLine(group.message ?? "Paused by an operator")),
-        ],
-      ],
-      [
-        "Status",
-        ({ status }) => statusBadge({ status: status === "completed" ? "failed" : status }),
-      ],
-      ["Deployment", revisionOf],
-      [
-        "Invocations",
-        (group) => `${group.at_least ? "at least " : ""}${number(group.count)}`,
-        "number",
-      ],
-    ]),
+    null,
+    listed(failures, (groups) => table(groups, FAILURE_COLUMNS)),
     failures.some((group) => group.at_least) && cutNote(),
   );
 }
+
+const FAILURE_COLUMNS = [
+  [
+    "Failure",
+    (group) => [
+      link(addressOf(group), `${group.service}/${group.handler}`),
+      h("code.line", firstLine(group.message ?? "Paused by an operator")),
+    ],
+  ],
+  ["Status", ({ status }) => statusBadge({ status: status === "completed" ? "failed" : status })],
+  ["Deployment", revisionOf],
+  ["Invocations", (one) => `${one.at_least ? "at least " : ""}${number(one.count)}`, "number"],
+];
 
 function cutNote() {
   const list = (status) => link(to("invocations", { status }), status);
@@ -145,10 +140,10 @@ function revisionOf({ service, deployment: id }) {
   ];
 }
 
-function servicesCard() {
+function servicesCard(activity) {
   const rows = session.services.map((service) => ({
     ...service,
-    isStuck: counted("retrying", service.name) + counted("paused", service.name) > 0,
+    isStuck: ["retrying", "paused"].some((group) => counted(activity, group, service.name)),
     traffic: activity?.traffic.services.find((row) => row.service === service.name),
   }));
   // Rows keep their order, unless that would hide a service that fails.
@@ -157,7 +152,7 @@ function servicesCard() {
     value ? link(to("invocations", { service, status }), number(value)) : muted(activity ? 0 : "–");
   const column = (title, group) => [
     title,
-    ({ name }) => amount(counted(group, name), name, group),
+    ({ name }) => amount(counted(activity, group, name), name, group),
     "number",
   ];
   return card(
@@ -179,10 +174,10 @@ function servicesCard() {
           ({ name, traffic }) => amount(sum(traffic?.failed ?? []), name, "failed"),
           "number",
         ],
-        ["Per min", ({ traffic }) => (traffic ? perMinute(traffic) : "–"), "number"],
+        ["Per min", ({ traffic }) => (traffic ? perMinute(traffic, activity.traffic) : "–"), "number"],
         ["Median", ({ traffic }) => latency(traffic?.p50_ms), "number"],
         ["p99", ({ traffic }) => latency(traffic?.p99_ms), "number"],
-        [`Completed, ${period()}`, (row) => row.traffic && chart(row), "wide"],
+        [`Completed, ${period(activity)}`, (row) => row.traffic && chart(row, activity), "wide"],
       ],
       ({ name }) => name,
     ),
@@ -190,7 +185,7 @@ function servicesCard() {
 }
 
 /** Completions over time. Failures are red, and a line marks the newest deployment. */
-function chart({ traffic: { completed, failed }, deployment_id }) {
+function chart({ traffic: { completed, failed }, deployment_id }, activity) {
   const height = (part, whole) => ({ style: { height: `${(100 * part) / (whole || 1)}%` } });
   const age =
     (now() - Date.parse(deploymentOf(deployment_id)?.created_at)) / activity.traffic.window_ms;
