@@ -6,8 +6,9 @@ import { deploymentOf, serviceNamed } from "./session.js";
 import { retrying } from "./status.js";
 
 export const ENTRIES_MAX = 500;
-const EVENTS_MAX = 50;
-const CALLEES_MAX = 100;
+export const EVENTS_MAX = 50;
+export const FAILED_STEPS_MAX = 20;
+const QUERY_IDS_MAX = 100; // For many more, the node would read all invocations.
 const PAYLOAD_BYTES_MAX = 256 * 1024;
 const START_BYTES_MAX = 128;
 const CANCEL_SIGNAL = 1;
@@ -36,11 +37,28 @@ export async function readHolder({ service, key, scope }) {
 /** The invocations behind the open calls among these steps, by their ids. */
 export async function readCallees(steps) {
   const ids = steps.filter((step) => step.isOpen && step.callee).map((step) => step.callee);
-  if (!ids.length) return new Map();
-  const rows = await query(sql`select id, status, left(last_failure, 600) as failure
-    from sys_invocation where id in ${ids.slice(0, CALLEES_MAX)} order by id`);
-  return new Map(rows.map((row) => [row.id, row]));
+  const callees = new Map();
+  while (ids.length) {
+    const rows = await query(sql`select id, status, left(last_failure, 600) as failure
+      from sys_invocation where id in ${ids.splice(0, QUERY_IDS_MAX)} order by id`);
+    rows.forEach((row) => callees.set(row.id, row));
+  }
+  return callees;
 }
+
+/** The query for the steps and calls that have failed, among the entries before `first`. */
+export const failedStepsSql = (id, first) => sql`select index, kind, name, failure, invoked_id
+from sys_steps where id = ${id} and index < ${first} and outcome = 'failure' order by index`;
+
+/** The calls of an invocation that are paused or retrying, with the columns of `failedStepsSql`. */
+export const readFailingCalls = (id) =>
+  query(sql`select target as name, left(last_failure, 600) as failure, id as invoked_id
+    from sys_invocation where status in ('running', 'backing-off', 'paused')
+    and invoked_by_id = ${id} and last_failure is not null
+    order by created_at limit ${FAILED_STEPS_MAX}`);
+
+export const eventsSql = (id) => sql`select * from sys_journal_events
+where id = ${id} order by appended_at desc, event_type`;
 
 export const objectOf = (invocation) => ({
   service: invocation.target_service_name,
@@ -48,7 +66,10 @@ export const objectOf = (invocation) => ({
   scope: invocation.scope,
 });
 
-/** Returns {invocation, input, steps, events, first}, or null. Reuses `known` if nothing is new. */
+/**
+ * Returns {invocation, input, steps, events, first, failedBefore}, or null. The steps begin at the
+ * entry `first`, and `failedBefore` has earlier ones. Reuses `known` if nothing is new.
+ */
 export async function readHistory(id, known, entriesMax = ENTRIES_MAX) {
   const [invocation] = await query(sql`select *, ${retrying()} as is_retrying
     from sys_invocation where id = ${id}`);
@@ -62,14 +83,16 @@ export async function readHistory(id, known, entriesMax = ENTRIES_MAX) {
       else left(encode(value_start, 'hex'), ${2 * START_BYTES_MAX}) end as hex
     from sys_journal where id = ${id} and (index = 0 or index >= ${first})
     and index < ${invocation.journal_size} order by index`);
-  const events = await query(sql`select * from sys_journal_events where id = ${id}
-    order by appended_at desc, event_type limit ${EVENTS_MAX}`);
+  const events = await query(sql`${eventsSql(id)} limit ${EVENTS_MAX}`);
+  const failedBefore = first
+    ? await query(sql`${failedStepsSql(id, first)} limit ${FAILED_STEPS_MAX}`)
+    : [];
   const [input, ...later] = stepsOf(entries);
   const steps = input && !first ? [input, ...later] : later;
   // Steps have the numbers of their commands, as in errors. Results and signals have none.
   let number = invocation.journal_commands_size;
   for (const step of steps.toReversed()) if (step.verb !== "signal") step.number = --number;
-  return { invocation, first, input, steps, events: events.reverse().map(eventOf) };
+  return { invocation, first, input, steps, failedBefore, events: events.reverse().map(eventOf) };
 }
 
 function stepsOf(entries) {
