@@ -138,6 +138,27 @@ def test_a_spreadsheet_rounds_no_integer(page: Page, node: NodeProcess) -> None:
     ]
 
 
+def test_a_spreadsheet_rounds_no_decimal(page: Page, node: NodeProcess) -> None:
+    """Goal: one with more than 15 significant digits is marked. In JSON it stays a number."""
+    rounded = ["12345678901234.560", "-1234567890123456.000", "1234567890123.456"]
+    numbers = [*rounded, "1234567890123.450", "0.001"]
+    auth(page, node, "sql")
+    values = ", ".join(f"(cast('{number}' as decimal(20, 3)))" for number in numbers)
+    table_of(page, f"select * from (values {values}) v(n)")
+    assert csv_of(page)[1:] == [["'" * (number in rounded) + number] for number in numbers]
+    assert f'{{"n":{rounded[0]}}}' in download(page, "JSON")
+
+
+def test_a_duration_has_units(page: Page, node: NodeProcess) -> None:
+    """Goal: and all its digits. The downloads keep the form that programs read."""
+    shown = {2591482382106366: "29 d 23 h 51 min 22.382106366 s", -5 * 10**8: "-0.5 s", 0: "0 s"}
+    auth(page, node, "sql")
+    values = ", ".join(f"({nanoseconds})" for nanoseconds in shown)
+    sql = f"select arrow_cast(n, 'Duration(Nanosecond)') as took from (values {values}) v(n)"
+    assert table_of(page, sql)[1:] == [[text] for text in shown.values()]
+    assert json.loads(download(page, "JSON"))[0] == {"took": "PT2591482.382106366S"}
+
+
 def test_a_time_after_the_year_9999(page: Page, node: NodeProcess) -> None:
     """Goal: it is not shown as null."""
     auth(page, node, "sql")

@@ -110,14 +110,16 @@ def _table(answer: QueryResult) -> Iterator[bytes]:
         yield encoder.encode_lines(zip(*cells, strict=True))
 
 
-def _kind(kind: DataType) -> Literal["text", "time", "json"]:
-    """What the cells of a column are. Those of numbers, booleans and nested values are JSON."""
+def _kind(kind: DataType) -> Literal["text", "time", "duration", "decimal", "json"]:
+    """What the cells of a column are. All numbers, booleans and nested values are JSON texts."""
     types = pa.types
     if types.is_dictionary(kind):
         return _kind(kind.value_type)
     if types.is_temporal(kind):
-        return "time"
-    checks = (types.is_integer, types.is_floating, types.is_decimal, types.is_boolean)
+        return "duration" if types.is_duration(kind) else "time"
+    if types.is_decimal(kind):
+        return "decimal"
+    checks = (types.is_integer, types.is_floating, types.is_boolean)
     return "json" if types.is_nested(kind) or any(check(kind) for check in checks) else "text"
 
 

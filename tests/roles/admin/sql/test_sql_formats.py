@@ -106,12 +106,13 @@ async def test_no_column_replaces_another() -> None:
         ("decode('0007', 'hex')", "text", "0007"),
         ("null", "text", None),
         ("18446744073709551615", "json", "18446744073709551615"),
-        ("cast('1.50' as decimal(3, 2))", "json", "1.50"),
+        ("cast('1.50' as decimal(3, 2))", "decimal", "1.50"),
         ("cast('-inf' as float)", "json", "-Infinity"),
         ("true", "json", "true"),
         ("named_struct('2', 'a', '1', [1, null])", "json", '{"2":"a","1":[1,null]}'),
         ("date '2026-01-02'", "time", "2026-01-02"),
         ("interval '1 day'", "time", "1 days"),
+        ("arrow_cast(1500, 'Duration(Millisecond)')", "duration", "PT1.5S"),
     ],
 )
 async def test_a_table_has_a_schema_and_strings(expression: str, kind: str, cell: Any) -> None:

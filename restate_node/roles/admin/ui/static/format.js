@@ -27,6 +27,18 @@ export function duration(ms) {
   return `${number(value < 10 ? value : Math.round(value))}\u00a0${unit}`;
 }
 
+/** The node's `PT90.5S` as `1 min 30.5 s`, with all its digits. */
+export function exactDuration(text) {
+  const [, sign = "", seconds = 0, fraction = ""] = text.match(/^(-?)PT(\d+)(\.\d+)?S$/) ?? [];
+  let restMs = BigInt(seconds) * 1000n;
+  const parts = UNITS.map(([unit, size]) => {
+    const amount = restMs / BigInt(size);
+    restMs %= BigInt(size);
+    return `${amount}${unit === "s" ? fraction : ""} ${unit}`;
+  });
+  return sign + (parts.filter((part) => !part.startsWith("0 ")).join(" ") || "0 s");
+}
+
 const SIZES = Object.entries({ TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 1024 });
 
 export function size(bytes) {

@@ -1,7 +1,7 @@
 // The result of a query, as a table and as downloads. A cell is a string, or null.
 
 import { h } from "../dom.js";
-import { count, duration } from "../format.js";
+import { count, duration, exactDuration } from "../format.js";
 import { jsonError, objectText } from "../json.js";
 import { button, card, empty, muted, table } from "../widgets.js";
 
@@ -14,16 +14,19 @@ const CONVERTED = new RegExp(
   String.raw`^[^\p{L}"{[]|^(true|false)$|^((${DATE_WORD})[a-z]{0,6}[ ,./-]*){1,2}\d`,
   "iu",
 );
-/** A spreadsheet keeps 15 digits of a number. */
-const ROUNDED = /^-?\d{16,}$/;
+/** A spreadsheet keeps 15 digits of a number. A float is not exact anyway, and stays a number. */
+const ROUNDED_INTEGER = /^-?\d{16,}$/;
+const ROUNDED_DECIMAL = /[1-9](\.?\d){14,}\.?[1-9]/;
+const MARKED = { text: CONVERTED, decimal: ROUNDED_DECIMAL, json: ROUNDED_INTEGER };
 
-function shown(cell) {
+function shown(cell, kind) {
   if (cell === null) return muted(h("i", "null"));
+  if (kind === "duration") return exactDuration(cell);
   return cell.length > CELL_CHARACTERS_MAX ? `${cell.slice(0, CELL_CHARACTERS_MAX)}…` : cell;
 }
 
 export function resultCard({ columns, rows, tookMs }) {
-  const titled = columns.map(({ name }, at) => [name, (row) => shown(row[at]), "wide"]);
+  const titled = columns.map(({ name, kind }, at) => [name, (row) => shown(row[at], kind), "wide"]);
   const offer = (label, content) =>
     button(label, () => download(`query.${label.toLowerCase()}`, content(columns, rows)), {
       class: "small",
@@ -42,7 +45,7 @@ export function resultCard({ columns, rows, tookMs }) {
 function csv(columns, rows) {
   const quoted = (text, isMarked) => `"${isMarked ? "'" : ""}${text.replaceAll('"', '""')}"`;
   const field = (cell, at) =>
-    cell === null ? "" : quoted(cell, (columns[at].kind === "text" ? CONVERTED : ROUNDED).test(cell));
+    cell === null ? "" : quoted(cell, MARKED[columns[at].kind]?.test(cell));
   const titles = columns.map(({ name }) => quoted(name, CONVERTED.test(name)));
   const lines = [titles, ...rows.map((row) => row.map(field))];
   return BYTE_ORDER_MARK + lines.map((fields) => `${fields}\r\n`).join("");
@@ -52,7 +55,8 @@ function csv(columns, rows) {
 function json(columns, rows) {
   const member = (cell, at) => {
     const { key, kind } = columns[at];
-    return [key, kind === "json" && !jsonError(cell) ? cell : JSON.stringify(cell)];
+    const isJson = ["json", "decimal"].includes(kind) && !jsonError(cell);
+    return [key, isJson ? cell : JSON.stringify(cell)];
   };
   return `[${rows.map((row) => `\n  ${objectText(row.map(member))}`)}\n]\n`;
 }
