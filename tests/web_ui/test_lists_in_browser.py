@@ -142,14 +142,23 @@ def test_no_edit_waits_behind_another(page: Page, node: NodeProcess) -> None:
     holder, other = failing_checkout(node, "locked", "no card"), page.context.new_page()
     review(other, "60")
     review(page, "50")
+    held: list[Route] = []
+
+    def hold_queries(saving: Route) -> None:
+        page.route("**/query", lambda route: held.append(route))
+        saving.continue_()
+
+    page.route("**/services/Cart/state", hold_queries)
     confirm(page, "Save 1 change")
     see(page, "waits its turn")
-    expect(page.get_by_role("button", name="Edit")).to_be_disabled()
+    assert page.get_by_role("button", name="Edit").is_disabled(), "before the next load"
+    page.unroute_all()
     press(other, "Save 1 change")
     see(other, "Nothing was saved. A change of this state waits")
     other.close()
     page.reload()
     see(page, "A change of this state waits")
+    expect(page.get_by_role("button", name="Edit")).to_be_disabled()
     assert page.request.patch(f"{node.admin}/invocations/{holder}/kill").ok
     expect(page.locator(".entry pre").last).to_have_text("50")
     expect(page.get_by_role("button", name="Edit")).to_be_enabled()

@@ -102,7 +102,9 @@ export function stateEditor(object) {
   let state, lock, draft, change;
 
   async function load() {
+    const sent = change;
     [state, lock] = [await readState(object), await readLock(object)];
+    if (sent) sent.isReadBack = true;
     if (change && isSame(state.values, change.after)) change.isApplied = true;
   }
 
@@ -152,13 +154,14 @@ export function stateEditor(object) {
 
   function render() {
     if (!state) return loading();
+    const mayWait = lock?.hasChange || (!!change && !change.isReadBack);
     return card(
       [`${object.service}/${object.key}`, object.scope && tag(`scope ${object.scope}`)],
       [
         h("a.button.small", { href: to("invocations", object) }, "Invocations"),
         may("operate") &&
           state.values &&
-          button("Edit", beginDraft, { class: "small", disabled: !!draft || lock?.hasChange }),
+          button("Edit", beginDraft, { class: "small", disabled: !!draft || mayWait }),
       ],
       h(
         ".body.stack",
