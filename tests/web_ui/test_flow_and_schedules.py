@@ -88,7 +88,10 @@ def test_values_set_by_hand_are_shown_and_reset(page: Page, node: NodeProcess) -
     expect(listed.locator("[data-title='By hand']")).to_have_text("1")
     expect(listed.locator("[data-title='In the code']")).to_have_text("8")
 
-    page.goto(page.url.partition("#")[0] + "#/schedules/tasks.Chores.sweep")
+    auth(page, node, "schedule-form?name=tasks.Chores.sweep")
+    expect(page.locator("h1")).to_have_text("Change tasks.Chores.sweep")
+    see(page, "The task Chores/sweep declares this.")
+    auth(page, node, "schedules/tasks.Chores.sweep")
     press(page, "Delete…")
     see(page, "The task Chores/sweep declares this.")
     confirm(page, "Delete")

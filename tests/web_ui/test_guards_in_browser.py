@@ -8,7 +8,7 @@ from playwright.sync_api import Page, expect
 
 from tests.process.node_processes import NodeProcess
 from tests.process.sdk_services import serve_here
-from tests.web_ui.shop import PEAR, call, limit, register, rows, send, wait_for_rows
+from tests.web_ui.shop import PEAR, call, limit, register, rows, schedule, send, wait_for_rows
 from tests.web_ui.steps import answering, auth, confirm, lost_answers, press, see
 
 pytestmark = [pytest.mark.process, pytest.mark.medium]
@@ -123,6 +123,42 @@ def test_each_way_out_asks_about_a_draft(
     with answering(page, agrees=True):
         auth(page, node, "cluster")
     see(page, "Nodes")
+
+
+def test_a_declined_move_leaves_no_trace(page: Page, node: NodeProcess) -> None:
+    """Goal: the filter still fits its keys, and Back and Forward lead where they did before."""
+    call(node, "Cart/kept/add", PEAR)
+    auth(page, node, "cluster")
+    see(page, "Nodes")
+    page.get_by_role("link", name="State", exact=True).click()
+    press(page, "Edit")
+    page.get_by_role("link", name="State", exact=True).click()
+    page.get_by_label("New value of total").fill("4711")
+    service, draft = page.get_by_label("Service", exact=True), page.url
+    moves = [lambda: service.select_option("Cart")] * 2
+    for move in (*moves, lambda: page.evaluate("history.back()")):
+        with answering(page, agrees=False):
+            move()
+        page.wait_for_function("(address) => location.href === address", arg=draft)
+        expect(service).to_have_value("")
+    with answering(page, agrees=True):
+        page.evaluate("history.back()")
+    see(page, "Roles, disks and links")
+    page.go_forward()
+    expect(page.locator("h1")).to_have_text("State")
+
+
+def test_a_folded_field_says_what_is_wrong(page: Page, node: NodeProcess) -> None:
+    """Goal: Save does not seem to do nothing. How: an end with a date and no time."""
+    schedule(node, "folded", "Greeter/greet", body="a", every="9h")
+    auth(page, node, "schedule-form?name=folded")
+    section, end = page.get_by_text("Start, end, jitter and scope"), page.get_by_label("End (")
+    section.click()
+    end.press_sequentially("01012030")
+    section.click()
+    press(page, "Save")
+    expect(end).to_be_focused()
+    expect(end).to_be_visible()
 
 
 def test_escape_and_examples_ask_about_a_draft(page: Page, node: NodeProcess) -> None:

@@ -168,3 +168,21 @@ def test_back_shows_no_query_of_the_last_user(page: Page, node: NodeProcess) -> 
             expect(page).to_have_url(f"{node.admin}/ui/")
     see(page, "Overview")
     assert "secret" not in page.content()
+
+
+def test_a_logout_clears_the_title_and_address_of_other_tabs(page: Page, node: NodeProcess) -> None:
+    """Goal: also of a hidden tab. The same user finds the view again after a login."""
+    auth(page, node, "schedules/payroll")
+    log_in(page, "read")
+    expect(page).to_have_title(re.compile("payroll"))
+    page.evaluate("Object.defineProperty(document, 'hidden', {value: true, configurable: true})")
+    with page.context.new_page() as other:
+        auth(other, node, "cluster")
+        press(other, "Log out")
+        expect(other.get_by_label("Token")).to_be_visible()
+    expect(page).to_have_title(re.compile("^Log in"))
+    expect(page).to_have_url(f"{node.admin}/ui/")
+    page.evaluate("delete document.hidden")
+    log_in(page, "read")
+    expect(page).to_have_title(re.compile("payroll"))
+    expect(page).to_have_url(f"{node.admin}/ui/#/schedules/payroll")

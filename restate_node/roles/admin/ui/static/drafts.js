@@ -1,6 +1,6 @@
 // Asks before the user loses a draft: what is typed, and not yet saved, sent or run.
 
-let hasDraft = () => false;
+export let hasDraft = () => false;
 
 /** From now on, `check` tells whether there is a draft. */
 export const guardDrafts = (check) => (hasDraft = check);

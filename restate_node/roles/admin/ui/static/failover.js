@@ -1,5 +1,6 @@
 // When the node is silent, the web UI says so, and opens the same view at another admin node.
 
+import { remember } from "./address.js";
 import { h } from "./dom.js";
 import { session } from "./session.js";
 import { moment, notice } from "./widgets.js";
@@ -40,6 +41,6 @@ export function silenceNotice() {
 /** The node that the web UI has just left, if any. */
 export function takeFormerNode() {
   const name = new URLSearchParams(location.search).get("from");
-  if (name) history.replaceState(null, "", location.pathname + location.hash);
+  if (name) remember(location.pathname + location.hash);
   return session.cluster.nodes.find((node) => node.name === name);
 }

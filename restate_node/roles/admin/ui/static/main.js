@@ -7,11 +7,20 @@
 //   hasDraft()  optional: whether leaving would lose what the user has typed
 //   close()     optional: the user has left the view
 
-import { current, dropForeignAddress, go, remember, to, toInvocation } from "./address.js";
+import {
+  current,
+  dropForeignAddress,
+  followAddress,
+  go,
+  hideAddress,
+  keepInHistory,
+  to,
+  toInvocation,
+} from "./address.js";
 import { NotAllowed, Unreachable } from "./api.js";
 import { closeDialog, dialog, hasDialogDraft } from "./dialog.js";
 import { h, mount, redraw } from "./dom.js";
-import { guardDrafts, mayLeave } from "./drafts.js";
+import { guardDrafts } from "./drafts.js";
 import { moveToPeer, silenceNotice, takeFormerNode } from "./failover.js";
 import { duration } from "./format.js";
 import { onKey, showKeys } from "./keys.js";
@@ -90,23 +99,24 @@ const hasDraft = () => view?.hasDraft?.() || hasDialogDraft();
 function openView() {
   dropForeignAddress();
   if (!session.cluster) return;
-  remember(location.href, history.state);
+  keepInHistory({ user: recall("user") });
   const { section, name, parameters } = current();
   const found = SECTIONS.find(({ path }) => path === section);
   view?.close?.();
   view = (name ? found?.one?.(name, parameters) : found?.list(parameters)) ?? notFound();
   viewPoller?.stop();
   viewPoller = view.load && new Poller(view.load);
-  document.title = `${view.title} · ${session.cluster.name}`;
+  showTitle(isLockedOut());
   closeDialog();
   if (visits++) document.querySelector("main").focus();
   scrollTo(0, 0);
   redraw();
 }
 
-function followAddress({ oldURL }) {
-  if (mayLeave()) openView();
-  else remember(oldURL);
+/** While the login covers a view, neither the title nor the address tells what the view shows. */
+function showTitle(isCovered) {
+  document.title = `${isCovered ? "Log in" : view.title} · ${session.cluster.name}`;
+  hideAddress(isCovered);
 }
 
 async function watchNode() {
@@ -115,14 +125,19 @@ async function watchNode() {
     followUser();
     misses = 0;
   } catch (error) {
+    if (view && error instanceof NotAllowed) showTitle(true);
     const mustStay = hasDraft() || hasLogoutFailed();
     if (error instanceof Unreachable && ++misses >= MISSES_MAX && !mustStay) moveToPeer();
     if (error instanceof NotAllowed && !error.hadToken && !isLockedOut()) await deleteCookies();
     throw error;
   }
-  if (view) return;
+  if (!view) openFirstView();
+  if (isLockedOut() && !hasUserChanged()) showTitle(false);
+}
+
+function openFirstView() {
   const former = takeFormerNode();
-  if (former) toast(`${former.name} stopped answering. You are now at ${session.cluster.node}.`);
+  if (former) toast(`${former.name} does not answer. You are now at ${session.cluster.node}.`);
   openView();
 }
 
@@ -132,6 +147,9 @@ function find({ target: form }) {
   if (WHOLE_ID.test(text)) go(toInvocation(text));
   else go(to("invocations", serviceNamed(text) ? { service: text } : { text }));
 }
+
+/** The browser refuses a form with a wrong field, but can say so only at a visible field. */
+const unfoldField = ({ target }) => target.closest("details")?.toggleAttribute("open", true);
 
 function switchTheme() {
   const { dataset } = document.documentElement;
@@ -214,5 +232,8 @@ dropForeignAddress();
 guardActions();
 guardDrafts(hasDraft);
 const nodePoller = new Poller(watchNode);
-addEventListener("hashchange", followAddress);
+followAddress(openView);
+// Another tab may have logged out.
+addEventListener("storage", () => nodePoller.refreshEvenIfHidden());
+addEventListener("invalid", unfoldField, { capture: true });
 addEventListener("keydown", (event) => isLockedOut() || onKey(event, hasDraft()));

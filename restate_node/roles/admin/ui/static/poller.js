@@ -1,4 +1,4 @@
-// Repeats a load: one at a time, never in a hidden tab, and less often when answers are slow.
+// Repeats a load: one at a time, not in a hidden tab, and less often when answers are slow.
 // After a user has acted, the first pauses are short, because the effect often follows at once.
 
 import { redraw } from "./dom.js";
@@ -20,6 +20,7 @@ export class Poller {
   #pauseMs = FIRST_PAUSE_MS;
   #isLoading = false;
   #isWanted = false;
+  #isUrgent = false;
 
   constructor(load) {
     this.#load = load;
@@ -38,6 +39,11 @@ export class Poller {
     this.#poll();
   }
 
+  refreshEvenIfHidden() {
+    this.#isUrgent = true;
+    this.#poll();
+  }
+
   stop() {
     pollers.delete(this);
   }
@@ -45,8 +51,8 @@ export class Poller {
   async #poll() {
     clearTimeout(this.#timer);
     this.#isWanted = true;
-    if (this.#isLoading || document.hidden || !pollers.has(this)) return;
-    [this.#isLoading, this.#isWanted] = [true, false];
+    if (this.#isLoading || (document.hidden && !this.#isUrgent) || !pollers.has(this)) return;
+    [this.#isLoading, this.#isWanted, this.#isUrgent] = [true, false, false];
     const began = performance.now();
     try {
       await this.#load();

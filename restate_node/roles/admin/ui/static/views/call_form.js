@@ -4,7 +4,7 @@
 // error at once, where a waiting request would only hang. Each call gets an idempotency key, so
 // that neither the browser nor the user repeats it after a lost answer.
 
-import { filled, remember, search, toInvocation } from "../address.js";
+import { filled, keepInHistory, search, toInvocation } from "../address.js";
 import { newKey, request, Unreachable } from "../api.js";
 import { h } from "../dom.js";
 import { shellWord, utf8 } from "../format.js";
@@ -98,7 +98,7 @@ export function callForm() {
     if (unanswered?.typed !== typed) unanswered = { typed, key: newKey() };
     if (handler.ty !== "Workflow") headers["idempotency-key"] ??= unanswered.key;
     const sentForm = { ...form };
-    remember(location.href, { call: sentForm });
+    keepInHistory({ call: sentForm });
     const content = body && takes.isEncoded ? await translate("encode", takes.format, body) : body;
     const options = { headers: asBytes(headers) };
     sent = await request("POST", `ui/api/send${search(target)}`, content, options);

@@ -1,6 +1,6 @@
 // What a new cluster shows instead of empty tables: start a service, register it, call it.
 
-import { go, remember, to, toService } from "../address.js";
+import { go, keepInHistory, to, toService } from "../address.js";
 import { h } from "../dom.js";
 import { may, session } from "../session.js";
 import { card, input, mark, snippet } from "../widgets.js";
@@ -31,7 +31,7 @@ export function firstSteps() {
     );
   function register() {
     go(to("register", form));
-    remember(location.href, { isTyped: true });
+    keepInHistory({ isTyped: true });
   }
   return card(
     "First steps",

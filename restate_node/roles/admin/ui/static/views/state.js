@@ -56,7 +56,10 @@ export function stateView({ service, key, scope, find }) {
   }
 
   function filters() {
-    const apply = () => go(to("state", filled(form)));
+    function apply() {
+      go(to("state", filled(form)));
+      Object.assign(form, { service, find }); // This view stays if the user keeps a draft.
+    }
     const keyed = session.services.filter(({ ty }) => ty !== "Service").map(({ name }) => name);
     const options = [...new Set(["", ...keyed, service ?? ""])].map((name) => [
       name,
