@@ -20,16 +20,18 @@ import restate_node
 from tests.access.guarded_node import running
 from tests.access.provider import AUDIENCE, ISSUER, Signer, key_set
 from tests.ports import HOST, free_ports
-from tests.process.node_processes import http
-from tests.runtime.function_api import FunctionApi, function_api
+from tests.process.node_processes import NodeProcess, http
+from tests.runtime.function_api import ROLE_KEY, Function, FunctionApi, function_api
 from tests.web_ui.proxy import PREFIX, proxy
 from tests.web_ui.shop import (
     PEAR,
     WITHIN_S,
     call,
     cluster,
+    faults,
     greeter,
     limit,
+    payment,
     register,
     schedule,
     send,
@@ -190,21 +192,34 @@ def test_connected_workers(page: Page, tmp_path: Path) -> None:
         see(page, "1 unfinished invocation would run on it")
 
 
-def test_a_lambda_deployment(page: Page, tmp_path: Path, aws: FunctionApi) -> None:
-    """Goal: register, call and overwrite it. Overwriting keeps the role."""
-    application = restate.app([greeter], protocol="request_response")
+def function_of(service: restate.Service) -> Function:
+    application = restate.app([service], protocol="request_response")
 
     async def function(event):
         response = ResponseCollector()
         await application(create_scope(event), request_to_receive(event), response)
         return response.to_lambda_response()
 
-    aws.functions[ARN] = function
+    return function
+
+
+def check_function(page: Page, node: NodeProcess, arn: str, role: str = ROLE) -> None:
+    auth(page, node, f"register?address={arn}")
+    page.get_by_text("Options", exact=True).click()
+    page.get_by_label("Role to assume").fill(role)
+    press(page, "Check")
+
+
+def test_a_lambda_deployment(page: Page, tmp_path: Path, aws: FunctionApi) -> None:
+    """Goal: register, call and overwrite it. Refusals show, and overwriting keeps the role."""
+    aws.denied_role = f"{ROLE}-of-others"
     with cluster(tmp_path, 1) as [node]:
-        auth(page, node, "register")
-        page.get_by_label("Address of the service").fill(ARN)
-        page.get_by_text("Options", exact=True).click()
+        check_function(page, node, ARN, aws.denied_role)
+        expect(page.get_by_role("alert")).to_contain_text("not you")
         page.get_by_label("Role to assume").fill(ROLE)
+        press(page, "Check")
+        expect(page.get_by_role("alert")).to_contain_text("Function not found")
+        aws.functions[ARN] = function_of(greeter)
         press(page, "Check")
         press(page, "Register")
         expect(card(page, "Options of the service")).to_contain_text(ARN)
@@ -217,3 +232,42 @@ def test_a_lambda_deployment(page: Page, tmp_path: Path, aws: FunctionApi) -> No
         expect(card(page, "Deployments")).to_contain_text(ARN)
         [found] = json.loads(http(f"{node.admin}/deployments")[1])["deployments"]
         assert found["assume_role_arn"] == ROLE
+
+
+def test_a_call_moves_to_a_new_lambda_version(page: Page, tmp_path: Path, aws: FunctionApi) -> None:
+    """Goal: find a failure, check the new version, move the call, and remove the old version. Each
+    request uses the role.
+    """
+    newer = f"{ARN.removesuffix(':1')}:2"
+    aws.functions[ARN] = aws.functions[newer] = function_of(payment)
+    faults["lambda"] = "no such table"
+    with cluster(tmp_path, 1) as [node]:
+        check_function(page, node, ARN)
+        press(page, "Register")
+        see(page, "Registered Payment")
+        failing = f"invocations/{send(node, 'Payment/charge', 'lambda')}"
+        auth(page, node, failing)
+        see(page, "has failed once in the step debit card")
+
+        auth(page, node, "services")
+        page.get_by_role("row", name=ARN).get_by_role("link", name="Check new code").click()
+        page.get_by_label("Address of the new code").fill(newer)
+        page.get_by_label("Role to assume").fill(ROLE)
+        press(page, "Check")
+        see(page, "Checked: 1 fit")
+        check_function(page, node, newer)
+        press(page, "Register")
+        expect(card(page, "Deployments")).to_contain_text(newer)
+
+        del faults["lambda"], aws.functions[ARN]
+        auth(page, node, failing)
+        press(page, "Attempt now…")
+        page.get_by_label("Deployment", exact=True).select_option(label=f"The newest: {newer}")
+        confirm(page, "Attempt now")
+        see(page, "This invocation succeeded")
+        auth(page, node, "services")
+        press(page.get_by_role("row", name=ARN), "Remove…")
+        confirm(page, "Remove")
+        expect(card(page, "Deployments").locator("tbody tr")).to_contain_text([newer])
+        expect(page.get_by_role("row", name=ARN)).to_have_count(0)
+    assert all(ROLE_KEY in asked.headers["Authorization"] for asked in aws.asked)

@@ -51,6 +51,7 @@ export function checkView({ from, address = "" }) {
         submit("Check", checking),
       ),
       checkbox("The service speaks only HTTP/1.1", form, "use_http_11"),
+      form.address.startsWith("arn:") && input("Role to assume", form, "role"),
       h(
         "p.muted",
         "No step runs, and nothing is stored. Code outside steps does run. ",
