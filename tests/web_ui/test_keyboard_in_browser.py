@@ -76,8 +76,8 @@ def test_find_and_repair_failures(page: Page, node: NodeProcess) -> None:
     see(page, "3 invocations")
     page.keyboard.type("jj\n")
     del faults["kim"]
-    choose(page, "Retry now…")
-    choose(page, "Retry now")
+    choose(page, "Attempt now…")
+    choose(page, "Attempt now")
     see(page, "This invocation succeeded")
     page.keyboard.press("Escape")
     choose(page, "Kill…")

@@ -80,9 +80,9 @@ def test_a_failure_is_found_and_resumed(page: Page, node: NodeProcess) -> None:
     auth(page, node, "")
     page.get_by_role("row").filter(has_text="no such column").get_by_role("link").click()
     see(page, "has failed once in the step debit card: ValueError")
-    press(page, "Retry now…")
+    press(page, "Attempt now…")
     see(page, "It runs at http://")
-    confirm(page, "Retry now")
+    confirm(page, "Attempt now")
     see(page, "is paused after a failure")
     del faults["anna"]
     address = register(node)
@@ -110,7 +110,7 @@ def test_a_fix_reaches_all_that_retry(page: Page, node: NodeProcess) -> None:
     see(page, faults["gus"])
     del faults["gus"]
     address = register(node)
-    press(page, "Retry now…")
+    press(page, "Attempt now…")
     page.get_by_label("Move them").check()
     see(page, "A step that runs now is interrupted")
     confirm(page, "Retry all")
@@ -132,8 +132,8 @@ def test_a_call_with_a_scope_shows_as_retrying(page: Page, node: NodeProcess) ->
     auth(page, node, f"invocations/{sent}")
     see(page, "The next attempt is due")
     del faults["ida"]
-    press(page, "Retry now…")
-    confirm(page, "Retry now")
+    press(page, "Attempt now…")
+    confirm(page, "Attempt now")
     see(page, "This invocation succeeded")
 
 

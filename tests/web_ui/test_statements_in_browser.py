@@ -51,7 +51,7 @@ def test_an_example_replaces_a_slow_query(page: Page, node: NodeProcess) -> None
     auth(page, node, "sql")
     see(page, "sys_inbox")
     run_query(page, ENDLESS)
-    expect(page.get_by_role("button", name="Stop")).to_be_visible()
+    expect(page.get_by_role("button", name="Cancel query")).to_be_visible()
     press(page, "Longest queues")
     expect(page.locator(".result th")).to_have_text(["service_name", "service_key", "waiting"])
 
@@ -110,7 +110,7 @@ def test_a_cancellation_that_cannot_arrive(page: Page, node: NodeProcess) -> Non
     see(page, "no configuration")
     expect(page.locator("h1")).to_contain_text("Retrying")
     press(page, "Cancel…")
-    see(page, "it is still retried: kill it")
+    see(page, "it gets further attempts: kill it")
     auth(page, node, "invocations?service=Broken&status=retrying")
     press(page, "Cancel…")
     see(page, "One that keeps failing before that gets further attempts: kill it")

@@ -7,7 +7,7 @@ import { confirmBatches } from "./plan_dialog.js";
 import { may } from "./session.js";
 import { button, facts, snippet } from "./widgets.js";
 
-/** `list` is {kinds, selection, condition, filterWords}. `kinds` has a row of each that may match. */
+/** `list` is {kinds, selection, condition, filterWords}. `kinds` are examples of what may match. */
 export const bulkButtons = (list, isOutdated) =>
   ACTIONS.map(
     (action) =>

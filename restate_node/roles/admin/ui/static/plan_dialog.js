@@ -9,7 +9,17 @@ import { openDialog } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { count, number, shortId } from "./format.js";
 import { retrying } from "./status.js";
-import { button, checkbox, input, link, muted, notice, shortList, snippet, toast } from "./widgets.js";
+import {
+  button,
+  checkbox,
+  input,
+  link,
+  muted,
+  notice,
+  shortList,
+  snippet,
+  toast,
+} from "./widgets.js";
 
 const PLAN_TIMEOUT_MS = 600_000; // The node asks a leader about each restart and retry.
 const PART_SUBJECTS = 100;
@@ -114,7 +124,7 @@ export function confirmBatches(batch, ...later) {
       plan.has_workflows && !tally.sent && keyChoice(form),
       action.path === "resume" && checkbox("Move them to the newest deployment", form, "moves"),
       form.moves && moveNotice(),
-      tally.sent > 0 && h("p", summary(), " Close stops the rest."),
+      tally.sent > 0 && h("p", summary(), " Close skips the rest."),
     ],
     async act() {
       const shown = document.querySelector("dialog");

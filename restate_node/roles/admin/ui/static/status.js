@@ -35,7 +35,7 @@ export const retrying = () => new Sql(`(${session.cluster.retrying_sql})`);
 
 export const shownStatus = ({ status, is_retrying }) => (is_retrying ? "backing-off" : status);
 
-/** Returns {counts, endings} of all invocations, or of a service or a handler: see `activity.py`. */
+/** Returns {counts, endings} of all invocations, or of a service or a handler. */
 export const readCounts = (selection) => inTurn(() => request("POST", "ui/api/counts", selection));
 
 const stateOf = (row) =>
@@ -89,10 +89,10 @@ function advice({ status, failure, is_cancelled, newer_deployment, deployment_sc
   if (status === "paused" && operator === RECONCILER)
     return "It continues by itself when its version has a worker, or a later version fits.";
   if (newer_deployment)
-    return "It does not use the newer deployment until you retry or resume it there.";
+    return "It does not use the newer deployment until you choose it under Resume or Attempt now.";
   if (status === "paused" && CHECKS.includes(operator))
     return "The changed code does not fit its journal. Undo the change and resume, or kill it.";
-  const next = status === "paused" ? "resume" : "wait, or retry now";
+  const next = status === "paused" ? "resume" : "wait, or start an attempt now";
   const deploy = DEPLOYS[deployment_scheme] ?? "run the service at the same address";
   return failure && `Fix the cause, and ${deploy}. Then ${next}.`;
 }
@@ -127,7 +127,7 @@ function clause(one, blocker) {
     case "succeeded":
       return `succeeded after ${duration(one.ended_at_ms - one.created_at_ms)}`;
     case "failed":
-      return ["failed, and is not retried: ", quote(failure)];
+      return ["failed, and gets no further attempt: ", quote(failure)];
     case "killed":
       return `was killed${byWhom(one, "kill")}, and has undone nothing`;
     case "cancelled":

@@ -56,7 +56,7 @@ function nodeHealth(node) {
     `up ${duration(node.uptime_s * 1000)}`,
     node.roles.includes("worker") &&
       node.worker_state !== "active" &&
-      `worker ${node.worker_state}`,
+      `role worker ${node.worker_state}`,
     node.roles.includes("log-server") &&
       node.storage_state !== "read-write" &&
       `log server ${node.storage_state}`,
@@ -135,7 +135,7 @@ function machinesCard() {
       ["Release", (node) => node.release],
       ["Metadata", ofRole("metadata-server", voteOf)],
       ["Log server", ofRole("log-server", (node) => node.storage_state)],
-      ["Worker", ofRole("worker", (node) => node.worker_state)],
+      ["Role worker", ofRole("worker", (node) => node.worker_state)],
       ["Disk", disk],
       ["Links", links],
     ]),

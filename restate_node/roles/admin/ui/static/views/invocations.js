@@ -259,7 +259,7 @@ export function invocationsView({ rows, ...form }) {
 }
 
 /**
- * The `totals` of the statuses, and the `kinds` of invocations that may match, also behind the rows.
+ * The `totals` of the statuses, and the `kinds` of invocations that may match, shown or not.
  * The index counts only by service and handler. With another filter, it has no totals, and may
  * know more kinds than match.
  */

@@ -58,7 +58,8 @@ function counted(activity, group, service) {
 }
 
 const period = (activity) => `last ${activity ? duration(activity.traffic.window_ms) : "minutes"}`;
-const perMinute = ({ completed }, { window_ms }) => number((sum(completed) * 60_000) / window_ms);
+const perMinute = ({ completed }, { traffic }) =>
+  number((sum(completed) * 60_000) / traffic.window_ms);
 const latency = (ms) => (ms == null ? "–" : duration(ms));
 
 function tiles(activity) {
@@ -79,7 +80,7 @@ function tiles(activity) {
     group("waiting", "Waiting", `for ${activity?.throttle ?? "a turn, key, call or time"}`),
     group("retrying", "Retrying", "after a failure", "warn"),
     group("paused", "Paused", "until you resume", "bad"),
-    tile("completed", "Completed / min", all && perMinute(all, activity.traffic), period(activity)),
+    tile("completed", "Completed / min", all && perMinute(all, activity), period(activity)),
     tile("completed", "Median latency", latency(all?.p50_ms), `p99 ${latency(all?.p99_ms)}`),
   );
 }
@@ -174,7 +175,7 @@ function servicesCard(activity) {
           ({ name, traffic }) => amount(sum(traffic?.failed ?? []), name, "failed"),
           "number",
         ],
-        ["Per min", ({ traffic }) => (traffic ? perMinute(traffic, activity.traffic) : "–"), "number"],
+        ["Per min", ({ traffic }) => (traffic ? perMinute(traffic, activity) : "–"), "number"],
         ["Median", ({ traffic }) => latency(traffic?.p50_ms), "number"],
         ["p99", ({ traffic }) => latency(traffic?.p99_ms), "number"],
         [`Completed, ${period(activity)}`, (row) => row.traffic && chart(row, activity), "wide"],

@@ -67,7 +67,7 @@ function formOf(rule) {
 function effectOf({ disabled, concurrency, rate_count }) {
   if (disabled) return "A disabled rule counts as absent.";
   if (!concurrency && !rate_count) return "Without limits, a rule exempts a name from a wildcard.";
-  return "A lower limit interrupts no call. To stop calls, pause their queue.";
+  return "A lower limit interrupts no call. To hold calls back, pause their queue.";
 }
 
 const bodyOf = ({ pattern, description, disabled, concurrency, ...form }, rule) => ({

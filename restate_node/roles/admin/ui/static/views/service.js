@@ -71,7 +71,7 @@ function options(service) {
   return facts({
     Deployment: deploymentName(service.deployment_id),
     Access: service.public ? "Public" : "Only other services",
-    "Retry interval": `${initial_interval} to ${max_interval}`,
+    "Between attempts": `${initial_interval} to ${max_interval}`,
     Attempts: max_attempts ? `${max_attempts}, then ${on_max_attempts.toLowerCase()}` : "Unlimited",
     "Hook for failures": hooks(service),
     "Journal retention": service.journal_retention,
