@@ -203,6 +203,11 @@ class MovingCluster:
         return self.cluster._machines.leader_of(0)
 
     @property
+    def follower(self) -> str:
+        names = (name for name in self.cluster.running if name != self.leader)
+        return next(name for name in names if self.node(name).partitions.is_assigned(0))
+
+    @property
     def invoker(self):
         return self.node(self.leader).partitions.processor(0).work.invoker
 
@@ -220,9 +225,7 @@ class MovingCluster:
 
     async def move(self) -> str:
         """Pin the first partition to its other replica. Returns the former leader."""
-        former = self.leader
-        names = (name for name in self.cluster.running if name != former)
-        successor = next(name for name in names if self.node(name).partitions.is_assigned(0))
+        former, successor = self.leader, self.follower
         await self.ctl(f"partitions leadership pin 0 --node {self.id_of(successor)}")
         await until(lambda: self.leader == successor)
         await asyncio.sleep(0.1)

@@ -19,6 +19,7 @@ from restate_node.types.messages.handover import LateWrite
 from restate_node.types.wal import StorePiece
 from tests.node.counting_cluster import run_for
 from tests.node.moves.moving_cluster import MovingCluster, now_s, run
+from tests.node.stalled_appliers import StalledAppliers
 from tests.node.test_hold import set_hold
 from tests.waiting import until
 
@@ -110,6 +111,45 @@ def test_an_attempt_begins_only_when_the_reports_are_applied() -> None:
         for name in set(moving.cluster.nodes) - {moving.leader}:
             network.shape(moving.leader, name, slow)
         assert await call.attach() == 2 and not moving.ledger.repeated()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("behind_in", ["its announcement", "the first reports"])
+def test_the_former_leader_waits_for_a_slow_successor(behind_in: str, monkeypatch) -> None:
+    """Goal: neither a finished nor a running step repeats. How: the successor applies nothing for
+    longer than the former leader waits for a silent one.
+    """
+    appliers = StalledAppliers(monkeypatch)
+
+    async def scenario(moving: MovingCluster) -> None:
+        calls = [await moving.begin("a/one", 3), await moving.begin("b/one", 4 * UNASKED_S_MAX)]
+        if behind_in == "its announcement":
+            appliers.stall(moving.node(moving.follower), 2 * UNASKED_S_MAX)
+        await moving.move()
+        if behind_in == "the first reports":
+            appliers.stall(moving.node(moving.leader), 3 * UNASKED_S_MAX)
+        assert [await call.attach() for call in calls] == ["a", "b"]
+        assert not moving.ledger.repeated()
+        await moving.check_nothing_is_left()
+
+    run(scenario)
+
+
+def test_a_successor_that_dies_before_it_leads_is_given_up(monkeypatch) -> None:
+    """Goal: the former leader does not wait for ever. How: it is the only other replica."""
+    appliers = StalledAppliers(monkeypatch)
+
+    async def scenario(moving: MovingCluster) -> None:
+        call, successor = await moving.begin("a/one", 60), moving.follower
+        appliers.stall(moving.node(successor), 60)
+        move = asyncio.create_task(moving.move())
+        await run_for(2 * UNASKED_S_MAX)
+        assert moving.leader is None
+        move.cancel()
+        moving.cluster.kill(successor)
+        assert await call.attach() == "a"
+        await moving.check_nothing_is_left()
 
     run(scenario)
 

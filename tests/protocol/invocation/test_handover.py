@@ -128,6 +128,10 @@ def test_what_the_former_leader_answers():
         ([("leader", 4, 6)], 5),
         ([("leader", 1, 6), ("asked", 2), ("leader", 3, 6)], 7),
         ([("asked", 1), ("leader", 1, 6), ("leader", 2, 7)], 2),
+        ([("candidate", 4, 6), ("candidate", 8, 6)], 13),
+        ([("candidate", 4, 6), ("leader", 5, 6)], 7),
+        ([("candidate", 1, 6), ("candidate", 2, 7)], 2),
+        ([("asked", 1), ("candidate", 4, 6)], 6),
     ],
 )
 def test_when_the_former_leader_aborts(events, due_s):
@@ -137,6 +141,8 @@ def test_when_the_former_leader_aborts(events, due_s):
         assert not deadline.has_passed(last_s)
         if kind == "asked":
             deadline.asked(last_s)
+        elif kind == "candidate":
+            deadline.saw_candidate(*epoch, last_s)
         else:
             deadline.saw_leader(*epoch, last_s)
     assert deadline.has_passed(due_s)

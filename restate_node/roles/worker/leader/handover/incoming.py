@@ -21,6 +21,7 @@ from restate_node.fabric.router import Reply
 from restate_node.protocol.invocation.handover import (
     ANSWER_TIMEOUT_S,
     FIRST_POLL_S,
+    KEEP_ALIVE_S,
     POLL_S,
     DeferralEnd,
     Deferrals,
@@ -82,7 +83,7 @@ class Takeover:
             self._compare_with_tables(answer.kept if answer else ())
             while True:
                 if answer is not None and answer.reports:
-                    await self._store(answer.reports)
+                    await self._store(answer.reports, awaited)
                 for end in self._counted(deferrals.end(awaited, answer)):
                     if end.must_start:
                         self._invoker.inherit(end.invocation)
@@ -149,10 +150,13 @@ class Takeover:
                 entries = (read_entry(store, run.invocation, index) for index in unseen)
                 self.deferrals.missed(run.invocation, (entry.kind for entry in entries if entry))
 
-    async def _store(self, reports: tuple[LateReport, ...]) -> None:
+    async def _store(
+        self, reports: tuple[LateReport, ...], awaited: tuple[RawInvocationId, ...] | None
+    ) -> None:
         """Write the reports of deferred invocations, and wait until they are applied. They need no
         backpressure, because one answer is small.
         """
+        last_request = self._request(awaited)
         self._taken += len(reports)
         for report in reports:
             invocation, content = report.invocation, report.content
@@ -166,7 +170,15 @@ class Takeover:
                 self._reports.write(invocation, content, None)
             except RecordTooLarge:  # Later reports would leave a gap in the journal.
                 self.deferrals.void(invocation)
-        await self._reports.all_applied()
+        async with task_group() as group:
+            keeping = group.create_task(self._keep_alive(last_request))
+            await self._reports.all_applied()
+            keeping.cancel()
+
+    async def _keep_alive(self, request: TakeReports) -> None:
+        while True:
+            await asyncio.sleep(KEEP_ALIVE_S)
+            self._fabric.submit(self.former.node, request, lambda _: None)
 
     def _counted(self, ends: list[DeferralEnd]) -> list[DeferralEnd]:
         for end in ends:

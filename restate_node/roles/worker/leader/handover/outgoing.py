@@ -17,6 +17,7 @@ from typing import Protocol
 from restate_node.cluster.membership import Membership
 from restate_node.fabric.router import Reply
 from restate_node.protocol.invocation.handover import POLL_S, Answers, HandoverDeadline
+from restate_node.protocol.leadership import PartitionLeader
 from restate_node.roles.worker.leader.handover.reports import TermReports
 from restate_node.runtime.task_center import TaskCenter, TaskKind
 from restate_node.runtime.watch import Watch
@@ -60,6 +61,8 @@ class _FormerTerm:
     def __init__(self, attempts: KeptAttempts, reports: TermReports, now_s: float) -> None:
         self.deadline = HandoverDeadline(now_s)
         self.attempts = attempts
+        self.successor: PartitionLeader | None = None
+        """The latest announcement in the log, if it follows this term."""
         self._reports = reports
         self._answers = Answers(attempts.kept())
 
@@ -140,6 +143,12 @@ class FormerTerms:
         name, watching = f"former term of partition {partition}", self._watch(*key)
         self._tasks.spawn(TaskKind.PARTITION_PROCESSOR, name, watching, lambda _: self._close(*key))
 
+    def announced(self, partition: PartitionId, leader: PartitionLeader) -> None:
+        """Record an announcement that this node has read in a partition's log."""
+        for (number, epoch), term in self._terms.items():
+            if number == partition and epoch < leader.epoch:
+                term.successor = leader
+
     def answer(self, request: TakeReports) -> LateReports:
         """Answer the new leader. Raises RpcFailure if the term has nothing more."""
         key = request.partition, request.epoch
@@ -162,6 +171,8 @@ class FormerTerms:
             leader, now_s = self._membership.leaders.value.get(partition), self._now_s()
             if leader is not None and leader.epoch > epoch:
                 term.deadline.saw_leader(leader.epoch, now_s)
+            elif term.successor and term.successor.node in self._membership.alive.value:
+                term.deadline.saw_candidate(term.successor.epoch, now_s)
             # On hold no handler may run, and no new leader asks a demoted node.
             is_barred = self._is_held.value or self._membership.is_demoted
             is_needless = not term.deadline.is_asked and not term.unfinished()
