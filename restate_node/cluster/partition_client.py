@@ -162,12 +162,14 @@ class PartitionClient:
         *,
         waits: bool = False,
         once: bool = False,
+        is_patient: bool = True,
     ) -> Reply:
         """Send a request to the leader of the key's partition, and return the answer.
 
         With `waits`, the answer may take any time. Raises LeaderTimeout. With `once`, a request
         that may have been executed is not repeated, and raises OutcomeUnknown. After a cancellation
-        it is unknown whether the request was executed.
+        it is unknown whether the request was executed. Unless `is_patient`, a leader that is far
+        behind its log causes LeaderTimeout at once.
         """
         timeouts, loop = self._timeouts, self._loop
         tries = _RetryState(timeouts, loop.time())
@@ -192,6 +194,8 @@ class PartitionClient:
                 if once and failure.maybe_executed:
                     text = "did not confirm the change, which may have been applied"
                     raise OutcomeUnknown(f"{leader} {text}: {failure}")
+                if failure.code is RpcCode.BEHIND and not is_patient:
+                    raise LeaderTimeout(failure.message, failure.code)
                 if waits and failure.code is RpcCode.TIMEOUT and self._leads(round_):
                     tries.heard()
                     continue
