@@ -43,7 +43,11 @@ from msgspec.structs import replace
 from restate_node.protocol.partition.apply_context import ApplyContext
 from restate_node.protocol.partition.effects import ReserveSlot
 from restate_node.protocol.partition.invocations.stages import Stage
-from restate_node.protocol.partition.rows.invocation_table import InvocationRecord, read_invocation
+from restate_node.protocol.partition.rows.invocation_table import (
+    ExtendedRecord,
+    InvocationRecord,
+    read_invocation,
+)
 from restate_node.protocol.partition.rows.journal_table import (
     has_cancel_signal,
     journal_of,
@@ -95,6 +99,18 @@ def stop_of_run(
         return None
     cancelled = read_stop(context.rows, invocation)
     return cancelled.stop if cancelled is not None and cancelled.run == record.run else None
+
+
+def is_stopped_before_start(
+    tables: TableReader, invocation: RawInvocationId, record: InvocationRecord
+) -> bool:
+    """Whether a bulk cancellation or a caller has cancelled a call that has stored no command."""
+    if record.entries <= record.commands or record.run > 1 or record.commands > 1:
+        return False
+    cancelled = read_stop(tables, invocation)
+    batch = record.batch if isinstance(record, ExtendedRecord) else None
+    stop = SINGLE_REQUESTS if cancelled is None else cancelled.stop
+    return stop in BULK_STOPS or stop not in (SINGLE_REQUESTS, batch)
 
 
 # ---------------------------------------------------------------- whose calls
