@@ -7,7 +7,9 @@
 One node gets calls at a fixed rate, and their latency counts from the time at which they were due.
 Each has a new payload of random hexadecimal text as its input, as the result of its step, and as
 its output. With `--vs`, both servers run at once, so other load on the machine affects both.
-With `--rounds`, all this is repeated on new nodes, and the medians count.
+The calls of a service go to one partition at a time. With `--objects`, they go to 1,000 objects,
+and so to all partitions. With `--rounds`, all this is repeated on new nodes, and the medians
+count.
 
 In a run of less than 16 minutes, both servers are set to trim after 5/8 of the run. Restate's
 server is set to look for expired calls each minute. A ratio compares the servers within one round,
@@ -31,7 +33,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import fmean, median
+from statistics import median
 from time import perf_counter
 from typing import Final, TypeAlias
 
@@ -42,7 +44,7 @@ from benchmarks.calls.call_load import ANSWER_WITHIN_S
 from benchmarks.calls.duplex_service import duplex_service
 from benchmarks.calls.http_caller import Caller
 from benchmarks.calls.local_nodes import OUR_SERVER, LocalNodes, local_nodes
-from benchmarks.calls.workloads import WORKLOADS
+from benchmarks.calls.workloads import WORKLOADS, Workload
 from benchmarks.common import other_load, processes
 from benchmarks.common.host import host_facts
 from benchmarks.common.markdown import figure, markdown_table
@@ -72,14 +74,22 @@ class Round:
 
     @property
     def last_thirds(self) -> list[Interval]:
-        """For each server, the means of its last intervals."""
-        return [_combined(one[-(len(one) // 3) :], fmean) for one in self.servers]
+        """For each server, the medians of its last intervals."""
+        return [_combined(one[-(len(one) // 3) :], median) for one in self.servers]
+
+    @property
+    def worst(self) -> list[Interval]:
+        """For each server, the interval with the highest p99."""
+        return [max(one, key=lambda interval: interval.get(P99, 0)) for one in self.servers]
 
 
 class _Server:
     """The calls to one server, and what they have cost it."""
 
-    def __init__(self, node: LocalNodes, directory: Path, payload_bytes: int) -> None:
+    def __init__(
+        self, node: LocalNodes, directory: Path, workload: Workload, payload_bytes: int
+    ) -> None:
+        self._workload = workload
         self._node = node
         self._directory = directory
         self._payload_bytes = payload_bytes
@@ -93,7 +103,7 @@ class _Server:
         text = os.urandom(self._payload_bytes).hex()[: self._payload_bytes].encode()
         async with asyncio.timeout(ANSWER_WITHIN_S), self._connections:
             caller = self._idle.pop() if self._idle else Caller(self._node.places[0].ingress_port)
-            status, answer = await caller.post(WORKLOADS["large"].path, b'"large %b"' % text)
+            status, answer = await caller.post(self._workload.next_path(), b'"large %b"' % text)
             self._idle.append(caller)
         if (status, answer) != (200, b'"%b"' % text):
             raise WorldFailed(f"a call got a wrong answer: {status} {answer[:200]!r}")
@@ -124,6 +134,7 @@ async def measure(given: argparse.Namespace, directory: Path) -> Round:
     """One round. Raises WorldFailed."""
     seconds, servers = given.minutes * 60, list[_Server]()
     trim_delay_s = TRIM_DELAY_S * min(1, given.minutes / MINUTES)
+    workload = WORKLOADS["object" if given.objects else "large"]
     options = [
         f"RESTATE_DEFAULT_JOURNAL_RETENTION={seconds * 500:.0f}ms",
         "RESTATE_WORKER__CLEANUP_INTERVAL=1m",  # Restate's server looks for expired calls hourly.
@@ -137,7 +148,7 @@ async def measure(given: argparse.Namespace, directory: Path) -> Round:
             starting = local_nodes(home, 1, command=("env", *options, *command))
             node = await stack.enter_async_context(starting)
             await node.register(uri, use_http_11=False)
-            servers.append(_Server(node, home, given.bytes))
+            servers.append(_Server(node, home, workload, given.bytes))
             stack.callback(servers[-1].close)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -181,6 +192,7 @@ def as_markdown(rounds: Sequence[Round]) -> str:
     rows = [_row("first", _over(firsts, median)), *_with_range("last third", lasts)]
     if len(lasts[0]) > 1:
         rows += _with_range("last third, ratio", [[_ratios(*sides)] for sides in lasts])
+    rows += _with_range("worst", [one.worst for one in rounds])
     return markdown_table(rows, other_load.verdict(_others_shares(rounds)))
 
 
@@ -236,6 +248,7 @@ def _parse() -> argparse.Namespace:
     add("--rounds", type=int, default=1, help="the median of the rounds counts (%(default)s)")
     add("--rate", type=int, default=60, help="calls a second, for each server (%(default)s)")
     add("--bytes", type=int, default=4000, help="of input, step and output (%(default)s)")
+    add("--objects", action="store_true", help="call 1,000 objects instead of a service")
     add("--vs", type=shlex.split, metavar="COMMAND", help="another server, such as restate-server")
     add("--plot", type=Path, metavar="FILE", help="also draw the median round over time (SVG)")
     add("--json", action="store_true", help="print each interval as JSON")
@@ -265,7 +278,9 @@ def _report(given: argparse.Namespace, rounds: Sequence[Round]) -> None:
     def by_name(one: Round) -> dict[str, list[Interval]]:
         return dict(zip(("ours", shlex.join(given.vs or ())), one.servers, strict=False))
 
-    title = f"{given.rate:,} calls a second of {given.bytes:,} bytes"
+    title = (
+        f"{given.rate:,} calls a second of {given.bytes:,} bytes" + ", to objects" * given.objects
+    )
     servers = by_name(median_round(rounds))
     content = {
         "what": title,

@@ -27,6 +27,13 @@ def test_the_ratio_is_that_of_the_last_third() -> None:
     assert "| first | 1.00 / 2.00 |" in table and "| last third, ratio | 4.00 |" in table
 
 
+def test_one_bad_minute_shows_apart() -> None:
+    """Goal: it neither decides the ratio, nor is it hidden."""
+    servers = [[{"p99 ms": ms} for ms in (*[10] * 7, 500, 20)], [{"p99 ms": 10}] * 9]
+    table = as_markdown([Round(servers, {})])
+    assert "| last third, ratio | 2.00 |" in table and "| worst | 500 / 10.0 |" in table
+
+
 def test_the_median_of_the_rounds_counts() -> None:
     """Goal: one bad round decides nothing, and shows. How: three rounds, one of them disturbed."""
     rounds = [
@@ -39,6 +46,8 @@ def test_the_median_of_the_rounds_counts() -> None:
         "| range of 3 rounds | 20.0–90.0 / 10.0–45.0 |",
         "| last third, ratio | 2.00 |",
         "| range of 3 rounds | 0.50–3.00 |",
+        "| worst | 30.0 / 40.0 |",
+        "| range of 3 rounds | 20.0–90.0 / 10.0–45.0 |",
     ]
     assert "DISTURBED" in footer and footer.endswith("in: round 2, minute 1 (20.0 %)")
     assert median_round(rounds) is rounds[0]
@@ -68,6 +77,7 @@ def test_a_short_sustained_run(tmp_path: Path) -> None:
     """Goal: each figure of both servers is measured and drawn."""
     plot, other = tmp_path / "plot.svg", f"{sys.executable} -m restate_node.node"
     arguments = ("--minutes", "0.1", "--rate", "20", "--vs", other, "--plot", str(plot), "--json")
+    arguments += ("--objects",)
     ours, theirs = json.loads(output_of("benchmarks.sustained", *arguments))["servers"].values()
     assert len(ours) == len(theirs) == 16 and any(one["CPU ms per call"] for one in theirs)
     lines = ElementTree.parse(plot).findall("{*}polyline")
