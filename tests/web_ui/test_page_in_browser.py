@@ -113,7 +113,7 @@ def test_a_fix_reaches_all_that_retry(page: Page, node: NodeProcess) -> None:
     press(page, "Attempt now…")
     page.get_by_label("Move them").check()
     see(page, "A step that runs now is interrupted")
-    confirm(page, "Retry all")
+    confirm(page, "Attempt all now")
     auth(page, node, f"invocations/{sent}")
     see(page, "This invocation succeeded")
     see(page, address)

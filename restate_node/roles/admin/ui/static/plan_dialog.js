@@ -111,7 +111,7 @@ export function confirmBatches(batch, ...later) {
 
   openDialog({
     title: `${action.verb}: ${subject}`,
-    verb: isOne ? action.verb : `${action.verb.split(" ")[0]} all`,
+    verb: isOne ? action.verb : action.verb.replace(/^\w+/, "$& all"),
     isDangerous: action.isDangerous,
     preview,
     canAct: () => isChanged() || tally.sent < plan.subjects.length || (!tally.sent && leadsOn()),
