@@ -217,6 +217,35 @@ def test_a_reservation_ends_and_passes_on(full: str) -> None:
     run(scenario)
 
 
+@pytest.mark.parametrize("full", ["node", "worker", "worker of three nodes"])
+def test_single_kills_of_many_running_calls_start_none(full: str) -> None:
+    """Goal: also if the worker has fewer slots while killed steps end, and if another service's
+    calls free slots of the node. How: the oldest call first, as Restate's CLI does.
+    """
+    fan_out, other = FanOut(0), restate.Service("Other")
+
+    @other.handler()
+    async def ping(ctx: restate.Context) -> None:
+        pass
+
+    async def scenario(world: WorkerWorld) -> None:
+        client = await fill(world, fan_out, full, 24 if full == "node" else 8)
+        await world.connect(restate.app([other]), name="other")
+        numbers = range(32 if full == "node" else 20)
+        calls = [await send(client, f"/Letter/{one}/write", one) for one in numbers]
+        await asyncio.sleep(1)
+        running = list(fan_out.begun)
+        assert len(running) < len(calls)
+        for call in calls:
+            await client.run(client.node.admin("PATCH", f"/invocations/{call}/kill"))
+            await client.run(client.node.request("POST", "/Other/ping"))
+            await asyncio.sleep(0.03)
+        await asyncio.sleep(2 * RESERVED_S)
+        assert fan_out.begun == running
+
+    run(scenario)
+
+
 def test_a_handler_sees_its_own_cancellation() -> None:
     """Goal: it can undo what its sender has done. How: `node.cancel`, while it waits for a slot."""
     fan_out = FanOut(0)

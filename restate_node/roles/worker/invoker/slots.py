@@ -20,16 +20,15 @@ Drives `protocol.invocation.fair_share`.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol, TypeAlias
+from typing import Final, TypeAlias
 
 from restate_node.protocol.invocation.fair_share import FairShareLimiter, SlotOwner
 from restate_node.protocol.invocation.run_queue import Line, LineKind
+from restate_node.roles.worker.invoker.reserved_slots import ReservedSlots
 from restate_node.roles.worker.invoker.throttles import Throttle
 from restate_node.runtime.watch import Watch
 from restate_node.types.execution.schema import Schema
-from restate_node.worker_pool.worker import SlotReservation
 
 PACED_ABOVE_RUNS: Final = 256
 STARTS_PER_TURN_MAX: Final = 8
@@ -39,12 +38,6 @@ previous version only after a second of that wait, so fewer would slow a deploy 
 
 OnFree: TypeAlias = Callable[[Line], None]
 """Starts a waiting run of that line, if there still is one."""
-
-
-class SlotUser(Protocol):
-    """A run that has a concurrency slot."""
-
-    reservation: SlotReservation | None
 
 
 class SlotPool:
@@ -67,6 +60,7 @@ class SlotPool:
         """
         self.is_held = is_held or Watch(False)
         self.shares = FairShareLimiter(running_max)
+        self.reserved = ReservedSlots()
         self.queued_count = 0
         self._idle: dict[Line | None, set[object]] = {}
         self._schema = schema
@@ -77,9 +71,6 @@ class SlotPool:
         """The pool has a token for the run that starts next, within this turn of the loop."""
         self._deferred: dict[SlotOwner, object] = {}
         """For each handler, the last run that has given its token back and has not started."""
-        self.reservation: SlotReservation | None = None
-        """During `pass_on`, the reservation of the slot that `take` gives out next."""
-        self._held_back = OrderedDict[SlotUser, tuple[frozenset[int], asyncio.Event]]()
 
     @property
     def waits_for_token(self) -> bool:
@@ -127,7 +118,6 @@ class SlotPool:
         if has_token := self._has_token and self._needs_token(holder):
             self._has_token = False
         self.shares.take(holder)
-        self.reservation = None
         if self.shares.taken > PACED_ABOVE_RUNS:
             self._paced_starts += 1
             if self._paced_starts == STARTS_PER_TURN_MAX:
@@ -175,45 +165,6 @@ class SlotPool:
             self._has_token = False
             self.throttle.give_back()
 
-    def pass_on(self, holder: SlotOwner, reservation: SlotReservation | None) -> None:
-        """Free a run's slot. Its reservation ends unless a waiting run gets the slot now.
-
-        A run that is held back has been first in line. If it may use this slot, it exchanges its
-        own for it.
-        """
-        if self._held_back:
-            run, (groups, may_begin) = next(iter(self._held_back.items()))
-            if reservation is None or not reservation.holds_back(groups):
-                del self._held_back[run]
-                run.reservation, reservation = reservation, run.reservation
-                may_begin.set()
-        self.reservation = reservation if reservation and reservation.left_s > 0 else None
-        self.release((holder,))
-        self.reservation = None
-
-    def hold_back(self, run: SlotUser, groups: frozenset[int]) -> None:
-        """Note that the reservation of its slot holds back a run in these groups."""
-        self._held_back[run] = groups, asyncio.Event()
-
-    async def wait_for_slot(self, run: SlotUser) -> None:
-        """Wait until the run's reservation ends, or the run has another slot. Cancellation-safe."""
-        assert run.reservation is not None, "the run is held back"
-        _, may_begin = self._held_back[run]
-        try:
-            async with asyncio.timeout_at(run.reservation.until_s):
-                await may_begin.wait()
-        except TimeoutError:
-            run.reservation = None
-        finally:
-            self.forget(run)
-
-    def is_held_back(self, run: SlotUser) -> bool:
-        return run in self._held_back
-
-    def forget(self, run: SlotUser) -> None:
-        """Undo `hold_back`. Idempotent."""
-        self._held_back.pop(run, None)
-
     def _needs_token(self, holder: SlotOwner) -> bool:
         is_cancelled = holder.line is not None and holder.line.kind is LineKind.CANCELLED
         return not is_cancelled and holder not in self._deferred
@@ -243,9 +194,7 @@ class SlotPool:
         return None
 
     def _may_take(self, holder: SlotOwner) -> bool:
-        # In the next turn of the loop, a reserved slot would have lost its reservation.
-        is_paced = self._paced_starts >= STARTS_PER_TURN_MAX and self.reservation is None
-        if self.is_held.value or is_paced:
+        if self.is_held.value or self._paced_starts >= STARTS_PER_TURN_MAX:
             return False
         if self._idle and self.is_backed_up(holder.line):
             return False
