@@ -83,6 +83,10 @@ class LeaderTimeout(Exception):
         """The code of the last failure."""
 
 
+class LeaderBehind(LeaderTimeout):
+    """The leader is far behind its log. The request has certainly not been executed."""
+
+
 class OutcomeUnknown(Exception):
     """A request that must not be repeated may have been applied."""
 
@@ -169,7 +173,7 @@ class PartitionClient:
         With `waits`, the answer may take any time. Raises LeaderTimeout. With `once`, a request
         that may have been executed is not repeated, and raises OutcomeUnknown. After a cancellation
         it is unknown whether the request was executed. Unless `is_patient`, a leader that is far
-        behind its log causes LeaderTimeout at once.
+        behind its log causes LeaderBehind at once.
         """
         timeouts, loop = self._timeouts, self._loop
         tries = _RetryState(timeouts, loop.time())
@@ -195,7 +199,8 @@ class PartitionClient:
                     text = "did not confirm the change, which may have been applied"
                     raise OutcomeUnknown(f"{leader} {text}: {failure}")
                 if failure.code is RpcCode.BEHIND and not is_patient:
-                    raise LeaderTimeout(failure.message, failure.code)
+                    raise LeaderBehind(failure.message, failure.code)
+                is_patient = is_patient or failure.maybe_executed
                 if waits and failure.code is RpcCode.TIMEOUT and self._leads(round_):
                     tries.heard()
                     continue

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Final, TypeVar
 
-from restate_node.cluster.partition_client import LeaderTimeout
+from restate_node.cluster.partition_client import LeaderBehind, LeaderTimeout
 from restate_node.roles.http_ingress.requests import ClientDisconnected
 from restate_node.roles.http_ingress.responses import IngressError
 from restate_node.runtime.asgi import Receive
@@ -73,6 +73,9 @@ class PendingRequests:
                 self._timer = self._loop.call_at(due_s, self._listen, due_s)
         try:
             return await request
+        except LeaderBehind as refusal:
+            text = f"the call is not stored, because {refusal}: try again later"
+            raise IngressError(503, text, (RETRY_SOON,)) from None
         except LeaderTimeout as unanswered:
             raise _unconfirmed(unanswered, id_field) from None
         except asyncio.CancelledError:

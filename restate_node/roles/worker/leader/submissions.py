@@ -89,6 +89,10 @@ class SubmissionTracker:
         submission = _Submission(reply, wait, joins)
         self._submitted.setdefault((invocation, seed), []).append(submission)
 
+    def has(self, invocation: RawInvocationId, seed: int) -> bool:
+        """Whether this call has been submitted, and is not applied yet."""
+        return (invocation, seed) in self._submitted
+
     def failed(self, invocation: RawInvocationId, seed: int, failure: RpcFailure) -> None:
         """Fail the callers of a call that could not be written."""
         for submission in self._submitted.pop((invocation, seed), ()):
