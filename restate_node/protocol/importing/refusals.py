@@ -61,7 +61,8 @@ class Cause(Enum):
     UNKNOWN_METADATA = (
         "no journal has the failure of a rejected promise, and its SDK may have added metadata",
         "At the old server, call a shared handler that peeks at the promise and keeps its journal, "
-        "and repeat the dry run. Or purge the workflow",
+        "and repeat the dry run. If the workflow's deployment is removed, register it again first. "
+        "Or purge the workflow",
     )
     FOREIGN_ID = (
         "an id does not follow from its key, so a repeated request would run again",

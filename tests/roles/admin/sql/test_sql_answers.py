@@ -93,6 +93,7 @@ def test_what_json_lacks_hides_no_other_field(other: str) -> None:
     ("sql", "advice"),
     [
         ("select n from t where d + interval '1 day' > d", "write hours"),
+        ("select ifnull(j->'p', 0) from t", "->>"),
         ("select max(x) from (select coalesce(d, interval '1 day') x from t)", "write hours"),
         ("select d is distinct from d + s::interval from t", "write hours"),
         ("select n from t where d > '1 day'", "write interval '1 day'"),
