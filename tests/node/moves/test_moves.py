@@ -136,6 +136,20 @@ def test_the_former_leader_waits_for_a_slow_successor(behind_in: str, monkeypatc
     run(scenario)
 
 
+def test_a_stopping_leader_waits_while_it_is_behind_itself(monkeypatch) -> None:
+    """Goal: it has not read its successor's announcement yet, and still passes the result on."""
+    appliers = StalledAppliers(monkeypatch)
+
+    async def scenario(moving: MovingCluster) -> None:
+        call = await moving.begin("a/one", 2)
+        for name in (moving.leader, moving.follower):
+            appliers.stall(moving.node(name), 3 * UNASKED_S_MAX)
+        await moving.cluster.stop(moving.leader)
+        assert await call.attach() == "a" and not moving.ledger.repeated()
+
+    run(scenario)
+
+
 def test_a_successor_that_dies_before_it_leads_is_given_up(monkeypatch) -> None:
     """Goal: the former leader does not wait for ever. How: it is the only other replica."""
     appliers = StalledAppliers(monkeypatch)

@@ -103,8 +103,12 @@ class FormerTerms:
         nodes: Watch[NodesConfiguration],
         is_held: Watch[bool],
         tasks: TaskCenter,
+        is_behind: Callable[[PartitionId], bool],
     ) -> None:
-        """`is_held` says whether the cluster is on hold."""
+        """`is_held` says whether the cluster is on hold, and `is_behind` whether this node's
+        replica knows of records that it has not applied.
+        """
+        self._is_behind = is_behind
         self._membership = membership
         self._nodes = nodes
         self._is_held = is_held
@@ -173,6 +177,8 @@ class FormerTerms:
                 term.deadline.saw_leader(leader.epoch, now_s)
             elif term.successor and term.successor.node in self._membership.alive.value:
                 term.deadline.saw_candidate(term.successor.epoch, now_s)
+            elif term.successor is None and self._is_behind(partition):
+                term.deadline.extend(now_s)
             # On hold no handler may run, and no new leader asks a demoted node.
             is_barred = self._is_held.value or self._membership.is_demoted
             is_needless = not term.deadline.is_asked and not term.unfinished()
