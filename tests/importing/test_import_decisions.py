@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
+from restate_node.cluster.partition_client import LeaderTimeout
 from restate_node.protocol.importing import admission, outboxes, registry, seeds
 from restate_node.protocol.importing.admission import ImportProgress, SourceReplica
 from restate_node.protocol.importing.source_rows import await_point_in, entry_kind, failure_in
+from restate_node.roles.admin.importer import Importer
 from restate_node.sim.importing.run import run_seed
 from restate_node.tools.ctl.output.import_report import stop_steps
 from restate_node.types.execution.invocations import Failure
 from restate_node.types.execution.journal import AwaitPoint, Combinator, MessageType
 from restate_node.types.execution.replays import Mismatch, MismatchCause
+from restate_node.types.messages.imports import ImportBatch
+from restate_node.types.partition_keys import partition_key_of_key
+from restate_node.types.partitions import PartitionTable
+from restate_node.types.wal import ImportState
 from tests.importing.old_server import services
 
 ID = bytes(range(24))
@@ -144,3 +152,20 @@ def test_an_outbox_that_still_drains_is_not_empty(last_arrival_ms, until_ms):
 def test_a_simulated_import(seed):
     """Goal: an import survives kills and moves of leaders. How: seeds of the simulator."""
     assert run_seed(seed).findings == ()
+
+
+async def test_a_silent_leader_is_reported_as_such(monkeypatch):
+    """Goal: the route answers 503, also in Python 3.11.2, whose `except*` wraps what it raises."""
+
+    async def call(*_):
+        raise LeaderTimeout
+
+    metadata = SimpleNamespace(
+        nodes=SimpleNamespace(value=SimpleNamespace(held_since_ms=1)),
+        partition_table=SimpleNamespace(value=PartitionTable.equal_ranges(1)),
+    )
+    importer = Importer(metadata, SimpleNamespace(call=call, no_room=lambda _: None))
+    monkeypatch.setattr(importer, "_require_format", lambda: None)
+    record = partition_key_of_key("k"), ImportState("Counter", "k", None, {"n": b"1"}, {})
+    with pytest.raises(LeaderTimeout):
+        await importer.apply(ImportBatch(1, [record]))

@@ -9,7 +9,7 @@ import asyncio
 from typing import Final
 
 from restate_node.cluster.metadata.cache import MetadataCache
-from restate_node.cluster.partition_client import LeaderTimeout, PartitionClient
+from restate_node.cluster.partition_client import PartitionClient
 from restate_node.protocol.cluster_format import cluster_format
 from restate_node.protocol.importing.digests import Tally
 from restate_node.protocol.importing.validation import objection
@@ -69,7 +69,7 @@ class Importer:
             async with task_group() as group:
                 for records in shares.values():
                     group.create_task(self._send(records))
-        except* LeaderTimeout as failures:
+        except ExceptionGroup as failures:
             raise failures.exceptions[0] from None
 
     async def digests(self, cursor: DigestCursor) -> ClusterDigests:
