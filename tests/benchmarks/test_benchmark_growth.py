@@ -23,7 +23,7 @@ async def test_a_filled_store_has_its_invocations_in_the_index(tmp_path: Path) -
     store = await PartitionStore.open(RealDisk(tmp_path), PartitionId(0))
     try:
         assert store.index.is_complete
-        assert sum(group.size for group in store.index.groups.values()) == 1051
+        assert store.index.size == 1051
     finally:
         await store.close()
 
