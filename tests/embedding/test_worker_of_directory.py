@@ -45,7 +45,7 @@ async def video(ctx):
 
 @jobs.handler()
 async def upload(ctx):
-    command = "touch begun; until [ -e go ]; do sleep 0.1; done; sleep 4"
+    command = "printf . >> begun; until [ -e go ]; do sleep 0.1; done; sleep 4"
     return await ctx.run_typed("upload", lambda: subprocess.call(command, shell=True))
 
 @jobs.handler()
@@ -121,19 +121,25 @@ async def test_a_caller_creates_no_relative_directory(home: Path, worker, monkey
 @pytest.mark.medium
 async def test_a_stop_waits_for_a_long_step(directory: Path, home: Path, worker) -> None:
     """Goal: with default flags the step runs once, and one line names it. How: its subprocess ends
-    only after that line, and after a second SIGTERM, as `uv run` sends one under systemd.
+    only after that line, and after a second SIGTERM, as `uv run` sends one under systemd. The stop
+    waits for the step alone, so the rest of the handler may be left to the next worker.
     """
-    async with restate_node.embedded(None, directory) as node, worker() as stopping:
-        await read_until(stopping, b"serving")
-        sent = (await node.request("POST", "/Jobs/upload/send"))["invocationId"]
-        await until((home / "begun").exists, END_S_MAX)
-        stopping.terminate()
-        await read_until(stopping, f"60 minutes for the running steps of {sent} of Jobs/".encode())
-        stopping.terminate()
-        (home / "go").touch()
-        assert await node.result(sent, END_S_MAX) == 0
-        assert b"the stop waits" not in await stopping.stdout.read()
-        assert await stopping.wait() == 0
+    async with restate_node.embedded(None, directory) as node:
+        async with worker() as stopping:
+            await read_until(stopping, b"serving")
+            sent = (await node.request("POST", "/Jobs/upload/send"))["invocationId"]
+            await until((home / "begun").exists, END_S_MAX)
+            stopping.terminate()
+            named = f"60 minutes for the running steps of {sent} of Jobs/"
+            await read_until(stopping, named.encode())
+            stopping.terminate()
+            (home / "go").touch()
+            rest = await asyncio.wait_for(stopping.stdout.read(), END_S_MAX)
+            assert b"the stop waits" not in rest
+            assert await stopping.wait() == 0
+        async with worker():
+            assert await node.result(sent, END_S_MAX) == 0
+    assert (home / "begun").read_text() == "."
 
 
 @pytest.mark.medium
