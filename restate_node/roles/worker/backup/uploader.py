@@ -124,7 +124,8 @@ class Uploader:
 
     async def _wait_for_interval(self, began_s: float) -> None:
         """Wait until the next upload is due, also by a reloaded interval. Logs that are about to
-        fill a disk end the wait early, because their trims wait for the upload.
+        fill a disk end the wait early, because their trims wait for the upload. So does a lost
+        race, which has uploaded nothing.
         """
         options, worker = self._context.live_options, self._context.worker
         while True:
@@ -132,7 +133,8 @@ class Uploader:
             left_s = began_s + options.value.upload_interval_ms / 1000 - worker.clock.monotonic()
             await wait_at_most(min(max(0.0, left_s), URGENT_INTERVAL_S), options.changed(revision))
             # After the wait only for speed: a disk that fills would be noticed one wait later.
-            is_urgent = worker.needs_trim() or bool(self._context.full_disks())
+            has_lost_race = 0 < self._lost_races <= LOST_RACES_MAX
+            is_urgent = has_lost_race or worker.needs_trim() or bool(self._context.full_disks())
             if options.revision == revision and (left_s <= URGENT_INTERVAL_S or is_urgent):
                 return
 
