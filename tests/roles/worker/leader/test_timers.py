@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from itertools import count
 from random import Random
 from types import SimpleNamespace
 
@@ -138,4 +139,44 @@ async def test_a_hold_stops_the_timers_that_are_being_read(loop: SimLoop, expiri
     assert not fired
     is_held.set(False)
     await until(lambda: len(fired) == expiries)
+    running.cancel()
+
+
+@simulated()
+async def test_earlier_timers_follow_the_portion_that_is_on_its_way(loop: SimLoop) -> None:
+    """Goal: they wait for it without holding the loop. How: a surge of overdue timers is set while
+    a portion with the last timers is not applied.
+    """
+    rng, clock, fired = Random(1), SimClock(loop), []
+    disk = SimDisk(SimVolume("node", rng), loop.boot("node"))
+    store = await PartitionStore.open(disk, PartitionId(0))
+    scan, scans = store.scan, count()
+
+    def bounded_scan(*keys: bytes, rows_max: int):
+        assert next(scans) < 1000, "the service scans without end"
+        return scan(*keys, rows_max=rows_max)
+
+    def apply(*rows: tables.Mutation) -> None:
+        transaction = store.begin()
+        transaction.put([*rows, tables.write_applied(store.partition, store.applied + 1)])
+        store.commit(transaction)
+        service.applied()
+
+    def set_surge(at_ms: int) -> list[Timer]:
+        timers = [Timer(at_ms, TimerKind.FORGET, rng.randbytes(24)) for _ in range(FIRST_ROWS)]
+        apply(*map(write_timer, timers))
+        service.set(at_ms, TimerKind.FORGET)
+        return timers
+
+    store.scan = bounded_scan
+    term = SimpleNamespace(is_full=False, propose=lambda _, command: fired.append(command))
+    service = TimerService(store, term, clock, None, Watch(False), BurstBudget().of_timers)
+    portion = set_surge(clock.unix_ms())
+    running = asyncio.create_task(service.run())
+    await until(lambda: len(fired) == FIRST_ROWS)
+    set_surge(clock.unix_ms() - 5000)
+    await asyncio.sleep(1)
+    assert not running.done(), running.exception()
+    apply(*(without_timer(timer.key) for timer in portion))
+    await until(lambda: len(fired) == 2 * FIRST_ROWS)
     running.cancel()
