@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from random import Random
 from typing import Final, assert_never
@@ -178,6 +178,20 @@ class Bifrost:
                 lsn = to_lsn(segment.base_lsn, tail.offset)
                 return FindTailResult(segment.index, LogTail(tail.state, lsn))
         raise LogUnavailable(f"the chain of log {log} keeps changing; try again")
+
+    async def find_tail_above(self, log: LogId, seen: Lsn) -> FindTailResult:
+        """`find_tail` for a caller that has seen the record `seen`, maybe through another node.
+
+        A tail that lacks the record may be that of a segment which has ended meanwhile. So it is
+        returned only if the metadata store knows of no further segment, or does not answer.
+        """
+        found = await self.find_tail(log)
+        if found.tail.lsn > seen:
+            return found
+        segment = self._chain(log).tail
+        with suppress(LogUnavailable):
+            await self._chain_writer.refresh()
+        return found if self._chain(log).tail == segment else await self.find_tail(log)
 
     async def trim(self, log: LogId, trim_point: Lsn) -> Lsn:
         """Delete records up to and including `trim_point`, but not beyond the tail. Returns the LSN

@@ -97,6 +97,25 @@ async def test_a_seal_cannot_reach_an_earlier_segment(loop: SimLoop) -> None:
     assert not (await host.run(host.bifrost.chains())).chains[LOG].is_sealed
 
 
+@simulated()
+async def test_a_replaced_sequencer_finds_a_record_of_its_successor(loop: SimLoop) -> None:
+    """Goal: a store from a peer is not taken for one that is ahead of its log. How: the others
+    extend the chain while the sequencer is cut off.
+    """
+    world, book = await with_five_records(loop)
+    former, other = book.host, world.hosts[2]
+    await other.run(other.bifrost.chains())
+    world.network.partition([["node-1"], ["node-2", "node-3"]])
+    await other.run(other.bifrost.reconfigure(LOG, 0, ANY_SEGMENT))
+    appender = other.bifrost.appender(LOG)
+    other.spawn(appender.run())
+    assert await other.run(appender.append(batch("sixth"))) == 6
+    world.network.heal()
+    assert (await former.run(former.bifrost.find_tail(LOG))).tail.lsn == 6
+    assert (await former.run(former.bifrost.find_tail_above(LOG, 6))).tail.lsn == 7
+    assert (await former.run(former.bifrost.find_tail_above(LOG, 9))).tail.lsn == 7
+
+
 async def marker_during_seal(world: World, *, permanent: bool = False) -> None:
     """N2 ends the log at LSN 3, while the disks delay all other seals."""
     for node in world.hosts:

@@ -253,6 +253,9 @@ class MemoryLogs:
             raise UnknownLog(f"unknown log '{log}'")
         return Tail(LogTail(TailState.OPEN, Lsn(self.logs[log].tail.value)))
 
+    async def find_tail_above(self, log: LogId, seen: Lsn) -> Tail:
+        return await self.find_tail(log)
+
     async def trim(self, log: LogId, trim_point: Lsn) -> Lsn:
         self._check()
         self.logs[log].trimmed = max(self.logs[log].trimmed, trim_point)

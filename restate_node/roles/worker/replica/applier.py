@@ -275,10 +275,11 @@ class LogApplier:
 
     async def _find_tail(self) -> Lsn:
         """Find the log's tail, with unlimited retries. Raises StoreAheadOfLog."""
+        log = self._context.log
         while True:
             asked = self._asked.revision
             try:
-                found = await self._context.log.find_tail(self._partition.log_id)
+                found = await log.find_tail_above(self._partition.log_id, self._began_at)
             except (UnknownLog, LogUnavailable) as error:
                 logger.debug("tail not found yet", partition=self._partition.id, reason=str(error))
                 pause_s = jittered(FIND_TAIL_PAUSE_S, self._context.rng)

@@ -82,6 +82,10 @@ class Log(Protocol):
         """Find the end of the log. Raises UnknownLog, LogUnavailable."""
         ...
 
+    async def find_tail_above(self, log: LogId, seen: Lsn) -> FindTailResult:
+        """`find_tail`, which checks a tail that lacks the record `seen` against the metadata."""
+        ...
+
     async def trim_point(self, log: LogId) -> Lsn:
         """The highest trimmed LSN, or 0. Raises UnknownLog, LogUnavailable."""
         ...
