@@ -4,7 +4,8 @@
     later rounds  ask the replicas ─▶ all are healthy and have flushed that LSN ─▶ delete
 
 A store is first renamed into a directory that each start empties, so a crash leaves no half of it.
-One that cannot be read stays, because nothing shows that the replicas have all its rows.
+One that cannot be read stays, because nothing shows that the replicas have all its rows. A
+corrupted store that it had replaced is deleted once the replicas are healthy.
 
 Drives `protocol.store_cleanup`; `run` is one task per worker node.
 """
@@ -27,7 +28,7 @@ from restate_node.roles.worker.snapshots.snapshotter import DOWNLOADS
 from restate_node.runtime.ports import StoreCorrupted, StoreError
 from restate_node.types.data_format import UnsupportedFormat
 from restate_node.types.ids import PartitionId, PlainNodeId
-from restate_node.types.log.offsets import Lsn
+from restate_node.types.log.offsets import INVALID_LSN, Lsn
 from restate_node.types.messages.fabric import RpcFailure
 from restate_node.types.messages.processors import ProcessorStatus
 from restate_node.wire.metadata_keys import epoch_metadata_key
@@ -98,8 +99,11 @@ class StoreCleanup:
         }
         # Only after the waits: a processor that has started meanwhile has removed this entry.
         applied = self._applied.get(partition)
+        is_unreadable = applied is None and partition in self._applied
         if applied is not None and is_redundant(applied, replicas):
             await self.delete(partition)
+        elif is_unreadable and is_redundant(INVALID_LSN, replicas):
+            await context.disk.discard(f"{DAMAGED}/{partition}")
 
     async def _read_applied(self, partition: PartitionId) -> None:
         async with self._context.opening:

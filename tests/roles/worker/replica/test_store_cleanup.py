@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
+from restate_node.roles.worker.replica import store_cleanup
 from restate_node.roles.worker.replica.bootstrap import DAMAGED
 from restate_node.roles.worker.replica.partition_store import store_path
 from restate_node.roles.worker.replica.store_cleanup import INTERVAL_S
+from restate_node.runtime.ports import StoreCorrupted
 from restate_node.types.ids import PartitionId
 from tests.roles.worker.worker_world import P0, Worker, World, run
 from tests.waiting import until
@@ -38,6 +41,28 @@ def test_a_store_goes_when_the_new_replica_has_flushed_its_rows() -> None:
         await until(lambda: STORE not in one.volume.stores)
         assert two.manager.stores()[P0].durable == world.log.tail.value - 1
         await until(lambda: not one.volume.stores and not one.volume.files)
+
+    run(main)
+
+
+def test_an_unreadable_store_stays_without_the_one_that_it_replaced(monkeypatch) -> None:
+    """Goal: only the directory that the warning names is left, once the new replica is healthy.
+    How: the store cannot be opened, and the new replica starts late.
+    """
+
+    async def corrupted(*_: object) -> None:
+        raise StoreCorrupted("block checksum mismatch")
+
+    async def main(world: World) -> None:
+        one, two = await moved_away(world)
+        monkeypatch.setattr(store_cleanup, "PartitionStore", SimpleNamespace(open=corrupted))
+        one.volume.files[f"{DAMAGED}/{P0}/000001.sst"] = b"x"
+        await asyncio.sleep(3 * INTERVAL_S)
+        assert one.volume.files
+        await world.order(None, to=[two])
+        await until(lambda: not one.volume.files)
+        await asyncio.sleep(3 * INTERVAL_S)
+        assert STORE in one.volume.stores
 
     run(main)
 
