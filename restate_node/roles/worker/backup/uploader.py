@@ -132,8 +132,8 @@ class Uploader:
             revision = options.revision
             left_s = began_s + options.value.upload_interval_ms / 1000 - worker.clock.monotonic()
             await wait_at_most(min(max(0.0, left_s), URGENT_INTERVAL_S), options.changed(revision))
-            # After the wait only for speed: a disk that fills would be noticed one wait later.
             has_lost_race = 0 < self._lost_races <= LOST_RACES_MAX
+            # After the wait only for speed: a disk that fills would be noticed one wait later.
             is_urgent = has_lost_race or worker.needs_trim() or bool(self._context.full_disks())
             if options.revision == revision and (left_s <= URGENT_INTERVAL_S or is_urgent):
                 return
