@@ -142,10 +142,11 @@ async def test_a_hold_stops_the_timers_that_are_being_read(loop: SimLoop, expiri
     running.cancel()
 
 
+@pytest.mark.parametrize("earlier", [FIRST_ROWS, 2 * FIRST_ROWS])
 @simulated()
-async def test_earlier_timers_follow_the_portion_that_is_on_its_way(loop: SimLoop) -> None:
-    """Goal: they wait for it without holding the loop. How: a surge of overdue timers is set while
-    a portion with the last timers is not applied.
+async def test_earlier_timers_follow_the_portion_on_its_way(loop: SimLoop, earlier: int) -> None:
+    """Goal: they wait for it without holding the loop, and no longer. How: a surge of overdue
+    timers is set while a portion with the last timers is not applied.
     """
     rng, clock, fired = Random(1), SimClock(loop), []
     disk = SimDisk(SimVolume("node", rng), loop.boot("node"))
@@ -162,8 +163,8 @@ async def test_earlier_timers_follow_the_portion_that_is_on_its_way(loop: SimLoo
         store.commit(transaction)
         service.applied()
 
-    def set_surge(at_ms: int) -> list[Timer]:
-        timers = [Timer(at_ms, TimerKind.FORGET, rng.randbytes(24)) for _ in range(FIRST_ROWS)]
+    def set_surge(at_ms: int, size: int) -> list[Timer]:
+        timers = [Timer(at_ms, TimerKind.FORGET, rng.randbytes(24)) for _ in range(size)]
         apply(*map(write_timer, timers))
         service.set(at_ms, TimerKind.FORGET)
         return timers
@@ -171,12 +172,13 @@ async def test_earlier_timers_follow_the_portion_that_is_on_its_way(loop: SimLoo
     store.scan = bounded_scan
     term = SimpleNamespace(is_full=False, propose=lambda _, command: fired.append(command))
     service = TimerService(store, term, clock, None, Watch(False), BurstBudget().of_timers)
-    portion = set_surge(clock.unix_ms())
+    portion = set_surge(clock.unix_ms(), FIRST_ROWS)
     running = asyncio.create_task(service.run())
     await until(lambda: len(fired) == FIRST_ROWS)
-    set_surge(clock.unix_ms() - 5000)
+    set_surge(clock.unix_ms() - 5000, earlier)
     await asyncio.sleep(1)
     assert not running.done(), running.exception()
     apply(*(without_timer(timer.key) for timer in portion))
-    await until(lambda: len(fired) == 2 * FIRST_ROWS)
+    await asyncio.sleep(0.1)
+    assert len(fired) >= 2 * FIRST_ROWS
     running.cancel()
