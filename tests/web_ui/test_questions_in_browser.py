@@ -207,7 +207,7 @@ def test_answers_finish_a_restart(page: Page, node: NodeProcess, shape: str, ans
 def test_a_filter_asks_about_a_killed_callee(page: Page, node: NodeProcess) -> None:
     """Goal: the answer names the run by its id, which overrides the kill."""
     id = send(node, "Job/killed/run", "waits")
-    [callee] = wait_for_rows(node, f"invoked_by_id = '{id}' and status = 'running'")
+    [callee] = wait_for_rows(node, f"invoked_by_id = '{id}' and journal_size = 2")  # in its step
     node.ctl_json("invocations", "kill", callee["id"])
     wait_for_rows(node, f"id = '{id}' and completion_result = 'failure'")
     outage.clear()

@@ -109,7 +109,7 @@ def test_the_chat_behind_nginx(page: Page, tmp_path: Path) -> None:
             page.get_by_role("button", name="Approve").click()
             expect(page.get_by_role("status")).to_have_text("Ready")
             ask_until_first_words(page)
-            page.get_by_role("button", name="Cancel query").click()
+            page.get_by_role("button", name="Stop").click()
             first = "I am sorry that your parcel is lost, and I will ask for a refund right away."
             result = "refund of 40 euros is on its way"
             for _ in range(2):
