@@ -23,6 +23,7 @@ from restate_node.types.execution.invocations import (
     CANCELLED,
     Caller,
     Invocation,
+    NestedCaller,
     RawInvocationId,
     id_text,
     raw_id,
@@ -74,7 +75,8 @@ class Contest:
         handler: str = "order",
     ) -> RawInvocationId:
         self.scope.made += 1
-        made = caller and Caller(caller, sdk.service(handler), 1 if awaits else None, 0, below)
+        fields = caller, sdk.service(handler), 1 if awaits else None, 0
+        made = caller and (NestedCaller(*fields, below) if awaits and below else Caller(*fields))
         identity = raw_id(self.key, self.scope.made)
         call = Invocation(identity, self.target, b"", caller=made, retention=sdk.KEPT)
         self.scope.write(self.key, wal.Invoke(replace(call, limit_key=limit_key)))

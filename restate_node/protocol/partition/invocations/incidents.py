@@ -45,6 +45,7 @@ from restate_node.types.execution.attempts import ATTEMPT_FAILED, NO_FAILURES, M
 from restate_node.types.execution.incidents import MESSAGE_CHARACTERS_MAX, Incident, IncidentStatus
 from restate_node.types.execution.invocations import (
     CANCELLED,
+    AnyCaller,
     Caller,
     Failure,
     Header,
@@ -203,7 +204,7 @@ def seed_of_event(invocation: RawInvocationId) -> int:
     return int.from_bytes(invocation[-8:], "big")
 
 
-def _receiver_of_failure(record: InvocationRecord) -> Caller | Waiter | None:
+def _receiver_of_failure(record: InvocationRecord) -> AnyCaller | Waiter | None:
     """The first handler that has called the invocation, and asked for the result."""
     if record.caller is not None and record.caller.completion is not None:
         return record.caller
