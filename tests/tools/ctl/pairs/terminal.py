@@ -165,7 +165,7 @@ class _SimulatedClient:
     async def call(self, method, request, timeout_ms=None):
         return (await self.collect(method, request, timeout_ms))[0]
 
-    async def follow(self, method, request, on_response):
+    async def follow(self, method, request, on_response, timeout_ms=None):
         for response in await self.collect(method, request):
             on_response(response)
 
