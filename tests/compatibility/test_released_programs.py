@@ -71,6 +71,7 @@ CHANGED: dict[str, str] = {
         ),
         "the start of a worker writes no unchanged declaration",
     ),
+    "test_an_expected_retry_logs_one_line": "messages use the word retry only for the command",
     "test_arguments_wait_behind_a_limit": "under the fixture, a waiting handler now suspends",
 }
 """The tests of a default that has changed on purpose. The changelog has the step for each."""

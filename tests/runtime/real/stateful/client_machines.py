@@ -100,7 +100,10 @@ class Http1Client(Machine):
     async def service_hangs_up(self, index: int, kept_bytes: int, resets: bool) -> None:
         for wire in pick(self.open_wires(), index):
             self.is_disturbed = True
-            wire.hang_up(kept_bytes, resets=resets)
+            self._hang_up(wire, kept_bytes, resets)
+
+    def _hang_up(self, wire: Wire, kept_bytes: int, resets: bool) -> None:
+        wire.hang_up(kept_bytes, resets=resets)
 
     # ------------------------------------------------------------ the caller
 
@@ -175,6 +178,14 @@ class Http2Client(Http1Client):
     version = HttpVersion.HTTP_2
     connection_kind = http2.Http2Connection
     service_kind = Http2Service
+
+    def _hang_up(self, wire: Wire, kept_bytes: int, resets: bool) -> None:
+        """A close without a byte looks like that of an idle connection, so its calls may repeat."""
+        ours, is_silent = wire.protocol, resets or not wire.peer.out[:kept_bytes]
+        if is_silent and ours._reused_at is not None:
+            for number in wire.peer.begun.keys() & ours._streams.keys():
+                wire.peer.begun.pop(number).starts -= 1
+        super()._hang_up(wire, kept_bytes, resets)
 
     @rule(
         index=INDEXES,

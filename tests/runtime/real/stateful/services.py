@@ -104,6 +104,8 @@ class Http2Service(Peer):
         super().__init__()
         self._calls = calls
         self.streams: dict[int, Stream] = {}
+        self.begun: dict[int, Call] = {}
+        """By the ids of their streams, also of those that have ended."""
         self.last_stream = 2**31 - 1
         self.h2 = H2Connection(H2Configuration(client_side=False))
         self.h2.initiate_connection()
@@ -115,6 +117,7 @@ class Http2Service(Peer):
             match event:
                 case events.RequestReceived() if event.stream_id <= self.last_stream:
                     call = self._calls[int(dict(event.headers)[b":path"][1:])]
+                    self.begun[event.stream_id] = call
                     call.heard, call.starts = b"", call.starts + 1
                     self.streams[event.stream_id] = Stream(call)
                 case events.DataReceived() if stream:
