@@ -16,9 +16,10 @@ from restate_node.roles.admin.grpc import log_read_service
 from restate_node.tools.ctl.client import log_pages
 from restate_node.tools.ctl.output.record_rows import RecordFormatter, record_line
 from restate_node.tools.ctl.output.times import TimeFormat, TimeStyle
-from restate_node.types.execution.invocations import CappedRetention
+from restate_node.types.execution.invocations import CappedRetention, NestedCaller, id_text
 from restate_node.types.execution.journal import AwaitPoint
 from restate_node.types.execution.retries import MadeCall
+from restate_node.types.execution.targets import Target, TargetKind
 from restate_node.types.log.offsets import Lsn
 from restate_node.types.log.records import pack
 from restate_node.types.wal import Command, EnqueueStatePatch, Envelope, PatchState
@@ -104,6 +105,19 @@ def test_each_command_is_shown_without_its_bytes(kind: type[msgspec.Struct]) -> 
 def test_a_field_that_a_record_lacks_is_left_out() -> None:
     """Goal: records of earlier formats are valid JSON, too. How: a retention without `key_ms`."""
     assert "key_ms" not in json.dumps(RecordFormatter(False)._value("", CappedRetention(1, 2, 3)))
+
+
+def test_a_nested_caller_is_shown_with_its_ids() -> None:
+    """Goal: an operator can follow a chain of calls. How: the caller of a call at depth two."""
+    inner, outer = b"i" * 24, b"o" * 24
+    caller = NestedCaller(inner, Target(TargetKind.SERVICE, "Shop", "order"), 1, 7, outer)
+    assert RecordFormatter(False)._value("caller", caller) == {
+        "invocation": id_text(inner),
+        "target": "Shop/order",
+        "completion": 1,
+        "waiter_seed": 7,
+        "outermost": id_text(outer),
+    }
 
 
 def test_gaps_and_unreadable_records_stop_nothing(ctl: Ctl) -> None:

@@ -17,7 +17,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import datetime
 from enum import Enum
 from typing import Any, Final, TypeAlias, cast
@@ -29,6 +29,7 @@ from restate_node.tools.ctl.output.times import TimeFormat, TimeStyle, iso8601
 from restate_node.types.execution.invocations import (
     RAW_ID_BYTES,
     CappedRetention,
+    NestedCaller,
     RawInvocationId,
     id_text,
 )
@@ -56,7 +57,7 @@ ITEMS_MAX: Final = 20
 all."""
 
 _INVOCATION_IDS: Final = frozenset(
-    ["id", "invocation", "waiter", "new_invocation", "restarted_from", "callee"]
+    ["id", "invocation", "waiter", "new_invocation", "restarted_from", "callee", "outermost"]
 )
 _OTHER_IDS: Final = frozenset(["ticket", "producer"])
 _ONLY_IN_JSON: Final = re.compile(
@@ -135,6 +136,8 @@ class RecordFormatter:
                 return msgspec.to_builtins(value)
             case Piece(reference, number, content):
                 return {"of": _reference(reference), "number": number} | self._content(content)
+            case NestedCaller():
+                return {name: self._value(name, field) for name, field in asdict(value).items()}
             case msgspec.Struct():
                 return self._struct(value)
             case tuple() | list():
