@@ -34,6 +34,7 @@ LEFT_OUT = {
     "test_the_tables_are_complete": "the old manual cannot name what an internal enum has gained",
     "test_mixed_releases": "it unpacks another release, and this tree has no history",
     "test_fan_outs": "it imports an internal name",
+    "test_the_model_misses_no_remedy": "it patches internal functions",
 }
 """Tests and files, with the reason. It is never that a user's program has broken."""
 CHANGED: dict[str, str] = {
@@ -71,7 +72,10 @@ CHANGED: dict[str, str] = {
         ),
         "the start of a worker writes no unchanged declaration",
     ),
-    "test_an_expected_retry_logs_one_line": "messages use the word retry only for the command",
+    **dict.fromkeys(
+        ("test_an_expected_retry_logs_one_line", "test_a_job_knows_its_attempt"),
+        "messages use the word retry only for the command",
+    ),
     "test_arguments_wait_behind_a_limit": "under the fixture, a waiting handler now suspends",
 }
 """The tests of a default that has changed on purpose. The changelog has the step for each."""
